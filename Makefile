@@ -1,11 +1,12 @@
-# Tests and checks build the whole workspace in the release profile with one set of features, so that each finds what
-# the others have built; the demonstration builds the server and the tool alone.
+# The demo, the tests and the linters share one build of the dependencies; the cargo aliases are in .cargo/config.toml.
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
+# The steps compete for cargo's lock and for the cores that the tests measure timeouts on.
+.NOTPARALLEL:
 
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
-# RocksDB is compiled by xtask/rocksdb-cxx.sh, which calls the compiler that you name and says how far it is.
+# RocksDB is compiled by xtask/rocksdb-cxx.sh, which calls the compiler that you name and reports its progress.
 ifneq ($(filter environment command,$(origin CXX)),)
 export LEDGER_CXX ?= $(CXX)
 endif
@@ -14,62 +15,96 @@ export LEDGER_PROGRESS_FD := 9
 CARGO := exec 9>&2; cargo
 BINARIES := $(CARGO_TARGET_DIR)/release
 CARGO_SCOPE := --release --workspace --locked
-# Places at which tests stop a server; compiled into nothing but what tests run.
-TEST_FEATURES := --features ledger/failpoints
 
-.PHONY: help setup build programs demo checkers clients test interop sim chaos lint tidy bench ladder wasm
+CARGO_TEST := export TMPDIR="$$(./xtask/test-directory.sh)"; $(CARGO)
+# Runs other targets, then lists the checks that they skipped.
+RUN_STEPS := ./xtask/report-skipped.sh $(MAKE) --no-print-directory
+CORES := $(shell getconf _NPROCESSORS_ONLN)
+# End-to-end tests mostly wait for elections and timeouts, so several share a core.
+E2E_THREADS ?= $(shell echo $$((3 * $(CORES))))
+# Ignored tests that have a command of their own: `cargo xtask chaos`, `hand-over`, `hostile` and `drill`.
+NOT_SOAK := --skip ::soak::soak --skip hand_overs::soak --skip all_at_once::soak --skip ::drill::
+
+.PHONY: help setup programs release build demo check test test-all unit e2e long interop wasm protocol manifests \
+	monitoring workflows sim chaos lint tidy bench ladder
 
 help: ## Show the targets
-	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-
-setup: ## Check for the tools the build needs, installing them where possible
-	@./xtask/setup.sh
-
-build: setup ## Build everything
-	@$(CARGO) build $(CARGO_SCOPE)
-
-programs: setup ## Build the server and the tool alone
-	@$(CARGO) build --release --locked -p ledger -p ledger-cli --bins
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 demo: programs ## Start three nodes, load real data, prove it, kill a leader (ARGS="--keep" and others)
 	@$(BINARIES)/ledger-cli demo $(ARGS)
 
-checkers: ## Install the verifiers in Python and JavaScript that tests ask, where that is possible
-	@./proof/checkers/install.sh
+check: ## Run the tests that need no server process, with debug assertions (ARGS=NAME selects tests)
+	@$(RUN_STEPS) unit
 
-clients: ## Install what the Python clients of the tests need, where that is possible
-	@./tests/python/install.sh
+test: ## Run `make check`, and end-to-end tests of every feature
+	@$(RUN_STEPS) unit e2e
 
-test: setup checkers clients ## Run every test
-	@$(CARGO) build $(CARGO_SCOPE) $(TEST_FEATURES) --bin ledger --bin ledger-cli --tests
-	export TMPDIR="$$(./xtask/test-directory.sh)"; $(CARGO) test $(CARGO_SCOPE) $(TEST_FEATURES)
-	@$(MAKE) --no-print-directory interop
-	@$(MAKE) --no-print-directory wasm
+test-all: ## Run `make test`, long scenarios, the published clients, third-party verifiers and the browser
+	@$(RUN_STEPS) unit e2e long interop wasm protocol manifests monitoring workflows
 
-interop: ## The published clients against the server that the tests have built; needs the registry once
-	@./tests/interop/run.sh
-
-sim: setup ## A simulated cluster under faults drawn from seeds (ARGS="--seeds 1000", and --seed to do a run again)
-	cargo xtask sim $(ARGS)
-
-chaos: setup ## Real servers under faults (ARGS="--minutes 10 --mix all", and --seed to do a run again)
-	cargo xtask chaos $(ARGS)
-
-lint: setup ## Formatting, clippy and documentation, warnings refused
+lint: setup ## Check formatting, clippy and documentation; warnings are errors
 	cargo fmt --all --check
 	cargo fmt --manifest-path tests/interop/Cargo.toml --check
 	cargo fmt --manifest-path tests/interop/engine/Cargo.toml --check
-	cargo clippy $(CARGO_SCOPE) $(TEST_FEATURES) --all-targets -- -D warnings
+	cargo clippy $(CARGO_SCOPE) --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_SCOPE) --no-deps
 
-tidy: ## Check the rules of the repository: arrows, sizes, documents, lockfile, manifests
+release: setup ## Build the server and the CLI for deployment, without fail points
+	@$(CARGO) build --release --locked -p ledger -p ledger-cli --bins
+
+setup: ## Check for the tools that the build needs, and install them if run as root
+	@./xtask/setup.sh
+
+programs: setup ## Build the server and the CLI for the demo and the tests
+	@$(CARGO) build-programs
+
+build: setup ## Build all binaries, including the benchmarks
+	@$(CARGO) build $(CARGO_SCOPE)
+
+unit: setup
+	@./proof/python/install.sh
+	@$(CARGO_TEST) test-unit -- $(ARGS)
+
+e2e: programs ## Run only the end-to-end tests (ARGS=NAME selects tests)
+	@./proof/python/install.sh
+	@$(CARGO_TEST) test-e2e -- --test-threads=$(E2E_THREADS) $(ARGS)
+
+long: programs ## Run only the tests that `make test` ignores (ARGS=NAME selects tests)
+	@./xtask/setup.sh --browser
+	@./proof/python/install.sh && ./proof/checkers/install.sh && ./tests/python/install.sh
+	@$(CARGO_TEST) test-unit -- --ignored $(ARGS)
+	@$(CARGO_TEST) test-e2e -- --ignored $(NOT_SOAK) $(ARGS)
+
+interop: programs ## Run the published clients against the server
+	@./tests/interop/run.sh
+
+wasm: ## Build the verifier for WebAssembly and run it in Node on the golden vectors
+	@./proof/wasm/check.sh
+
+protocol: ## Lint the .proto files, and check them for breaking changes
+	@./proto/check.sh
+
+manifests: ## Validate the Kubernetes manifests
+	@./deploy/check.sh
+
+monitoring: ## Test the alert rules and the dashboard
+	@./deploy/monitoring/check.sh
+
+workflows: ## Lint the GitHub Actions workflows
+	@./.ci/lint-workflows
+
+sim: setup ## Simulate a cluster under random faults (ARGS="--seeds 1000"; --seed repeats a run)
+	cargo xtask sim $(ARGS)
+
+chaos: setup ## Run real servers under random faults (ARGS="--minutes 10 --mix all")
+	cargo xtask chaos $(ARGS)
+
+tidy: ## Check the repository's rules: dependencies, sizes, documents, lockfile, manifests
 	cargo xtask tidy
 
-ladder: build ## Measure what a write costs, rung by rung (ARGS="8" for eight seconds a rung)
+ladder: build ## Measure the cost of a write, layer by layer (ARGS="8" for eight seconds each)
 	$(BINARIES)/ladder $(ARGS)
 
 bench: build ## Measure the state tree (ARGS="5000000" for five million keys, ARGS=packages for sizes of reads)
 	$(BINARIES)/state_tree $(ARGS)
-
-wasm: ## Build the verifier for WebAssembly and run it in Node on golden vectors, where that is possible
-	@./proof/wasm/check.sh

@@ -13,7 +13,7 @@ FROM tools AS rocksdb
 WORKDIR /rocksdb
 COPY Cargo.toml Cargo.lock ./
 COPY .cargo .cargo
-COPY xtask/rocksdb-cxx.sh xtask/
+COPY xtask/rocksdb-cxx.sh xtask/rocksdb-unused.txt xtask/
 RUN { printf '[package]\nname = "rocksdb-layer"\nedition = "2024"\n[dependencies]\n'; grep '^rocksdb = ' Cargo.toml; } >layer.toml \
     && mv layer.toml Cargo.toml && mkdir src && touch src/lib.rs \
     && cargo build --release

@@ -7,9 +7,7 @@ here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 directory="${CARGO_TARGET_DIR:-$here/../target}/kubernetes-validate"
 package=kubernetes-validate==1.37.0
 
-say() {
-    echo "manifests: $*" >&2
-}
+skip="$here/../xtask/skip.sh"
 
 install_schemas() {
     # Another Python cannot load what this one's pip has installed.
@@ -33,15 +31,14 @@ check() { # NAME, and manifests on standard input
 }
 
 if ! command -v kubectl >/dev/null; then
-    say "kubectl is missing, so nothing is checked"
-    exit
+    exec "$skip" "Kubernetes manifests" "kubectl is not installed"
 fi
 has_schemas=
 python="$("$here/../xtask/find-python.sh")"
 if [[ -n "$python" ]] && install_schemas; then
     has_schemas=yes
 else
-    say "the schemas cannot be installed, so manifests are only rendered"
+    "$skip" "Kubernetes schema validation" "failed to install $package"
 fi
 
 for environment in base dev staging production; do

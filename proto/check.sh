@@ -14,7 +14,7 @@ say() {
 install_buf() {
     [[ -e "$directory/done" && "$(<"$directory/done")" == "$version" ]] && return
     if ! command -v node >/dev/null || ! command -v npm >/dev/null; then
-        say "node or npm is missing, so the protocol files are not linted"
+        say "node or npm is missing"
         return 1
     fi
     rm -rf "$directory"
@@ -25,12 +25,14 @@ install_buf() {
     if (cd "$directory" && timeout 120 "${install[@]}" </dev/null >npm.log 2>&1); then
         echo "$version" >"$directory/done"
     else
-        say "npm could not install buf, see $directory/npm.log; the protocol files are not linted"
+        say "npm could not install buf, see $directory/npm.log"
         return 1
     fi
 }
 
-install_buf || exit 0
+if ! install_buf; then
+    exec "$here/../xtask/skip.sh" "protocol lint" "buf is not installed"
+fi
 buf="$(cd "$directory" && pwd)/node_modules/.bin/buf"
 cd "$here"
 "$buf" lint

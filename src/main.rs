@@ -2,7 +2,6 @@
 //!
 //! Owns the command line and the process: arguments, logging, exit codes. Must never contain logic of the node itself.
 
-mod log_lines;
 mod stdio;
 
 use std::path::PathBuf;
@@ -12,7 +11,7 @@ use clap::{Arg, ArgMatches, Command};
 use ledger::config::{
     Config, ConfigError, Machine, RawConfig, SETTINGS, Setting, available_bytes, full_name,
 };
-use ledger::lifecycle::log_output;
+use ledger::lifecycle::{log_format, log_output};
 use ledger::node;
 
 /// glibc's allocator kept several hundred megabytes of answered requests in its many arenas. This one returns them.
@@ -118,7 +117,7 @@ fn validate(raw: &RawConfig) -> Result<Config, ConfigError> {
 fn serve(arguments: &ArgMatches) -> Result<(), Box<dyn std::error::Error>> {
     let raw = gather(arguments)?;
     let config = validate(&raw)?;
-    log_lines::start(&config.log, config.log_json)?;
+    log_format::start(&config.log, config.log_json)?;
     for unknown in raw.warnings() {
         tracing::warn!("{unknown}");
     }

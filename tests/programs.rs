@@ -1,7 +1,7 @@
-//! The programs that tests start, and the files of the repository that they read.
+//! The binaries that end-to-end tests start, and the repository files that they read.
 //!
-//! Cargo tells a test only about programs of its own package, so these are found in the build directory. Must never
-//! build one.
+//! Cargo rebuilds only the binaries of a test's own package. The server and the CLI are in other packages, so the first
+//! test that needs one runs `cargo build-programs`. A test therefore never runs a stale binary, however it was started.
 
 pub mod documents;
 
@@ -10,20 +10,30 @@ use std::process::{Command, Stdio};
 use std::sync::{LazyLock, mpsc};
 use std::time::Duration;
 
+use ledger_test_support::{skip, target_directory};
+
 /// Marks a process that runs one isolated test.
 const ISOLATED_VARIABLE: &str = "LEDGER_TEST_ISOLATED";
 /// Timeout of such a process.
 const ISOLATED_MAX: Duration = Duration::from_secs(600);
 
-/// The server. Panics if it is not built.
+/// The directory of the binaries. They are up to date once this is initialized.
+static PROGRAM_DIRECTORY: LazyLock<PathBuf> = LazyLock::new(|| {
+    if !is_isolated() {
+        build_programs();
+    }
+    target_directory().join("release")
+});
+
+/// The server. Panics if it fails to build.
 pub fn server_program() -> &'static Path {
-    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| program("ledger"));
+    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| PROGRAM_DIRECTORY.join("ledger"));
     &PROGRAM
 }
 
-/// The command-line tool. Panics if it is not built.
+/// The command-line tool. Panics if it fails to build.
 pub fn tool_program() -> &'static Path {
-    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| program("ledger-cli"));
+    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| PROGRAM_DIRECTORY.join("ledger-cli"));
     &PROGRAM
 }
 
@@ -35,17 +45,19 @@ fn isolated_command() -> Command {
 }
 
 /// Runs an ignored test of this program with its own network, mounts and process IDs, and returns what it prints. `None`
-/// if that is impossible here, or if this line of a shell fails there: then `skipped` gets the reason.
-pub fn run_isolated(test: &str, needed: &str, skipped: impl FnOnce(&str)) -> Option<String> {
+/// if that is impossible here, or if this line of a shell fails there: the test is then reported as skipped.
+pub fn run_isolated(test: &str, needed: &str) -> Option<String> {
     let missing = match isolated_command().args(["sh", "-c", needed]).output() {
         Ok(tried) if tried.status.success() => None,
         Ok(tried) => Some(String::from_utf8_lossy(&tried.stderr).trim().to_owned()),
         Err(error) => Some(format!("unshare: {error}")),
     };
     if let Some(missing) = missing {
-        skipped(&missing);
+        skip(test, format!("failed to set up Linux namespaces: {missing}"));
         return None;
     }
+    // The isolated process has no network, which a build may need.
+    LazyLock::force(&PROGRAM_DIRECTORY);
     let mut command = isolated_command();
     command.arg(std::env::current_exe().expect("the system names our own program"));
     command.args(["--ignored", "--exact", "--nocapture", test]).env(ISOLATED_VARIABLE, "1");
@@ -89,12 +101,16 @@ pub fn repository_file(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
 }
 
-/// Cargo puts test programs into the directory `deps` beside the programs.
-fn program(name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("the system names our own program");
-    let directory = test.parent().and_then(Path::parent).expect("cargo's build directory");
-    let path = directory.join(name);
-    let advice = "`make test` and `cargo xtask test` build it with what tests need";
-    assert!(path.exists(), "{} is missing: {advice}", path.display());
-    path
+fn build_programs() {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["build-programs", "--quiet", "--target-dir"]).arg(target_directory());
+    // Cargo sets these for the test, and a build script that watches one would run again, with all its dependents.
+    for (name, _) in std::env::vars_os() {
+        let prefixes = ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"];
+        if prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            cargo.env_remove(name);
+        }
+    }
+    let status = cargo.current_dir(repository_file("")).status().expect("cargo starts");
+    assert!(status.success(), "failed to build the server and the CLI: {status}");
 }

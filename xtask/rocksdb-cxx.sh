@@ -3,6 +3,7 @@
 #
 # RocksDB has about 340 small source files, and most of the time of each goes into the same headers. Files that lie side
 # by side are therefore compiled as one: the first of a group brings the code of all, the others become empty objects.
+# The files in rocksdb-unused.txt, whose code the linker would discard, become empty objects too.
 # Finished groups are kept outside the clone and the target directory, so no build compiles them twice.
 #
 # Sources, definitions and flags are those that the crate's own build script passes. Files of other crates, and what
@@ -14,10 +15,11 @@
 # LEDGER_PROGRESS_FD    an open file descriptor that progress is written to
 set -euo pipefail
 
-readonly GROUPS_WANTED=16
+readonly GROUPS_WANTED=10
 # What the headers cost the compiler, in bytes of a file's own text.
 readonly HEADER_COST_BYTES=20000
 readonly SOURCE_LIST=rocksdb_lib_sources.txt
+readonly UNUSED_SOURCES="$(dirname "${BASH_SOURCE[0]}")/rocksdb-unused.txt"
 
 find_compiler() {
     local name
@@ -47,8 +49,7 @@ headers() {
 
 # Prints the groups, a line each: names of files that follow one another in the crate's list, about equal in cost.
 plan_groups() {
-    # The crate brings its own build_version.cc in another place.
-    grep -vxF util/build_version.cc $SOURCE_LIST | sed 's|^|rocksdb/|' | xargs wc -c |
+    grep -vf <(sed -n 's/^[a-z]/^&/p' "$UNUSED_SOURCES") $SOURCE_LIST | sed 's|^|rocksdb/|' | xargs wc -c |
         awk -v wanted=$GROUPS_WANTED -v header=$HEADER_COST_BYTES '
             $2 == "total" { next }
             { file[++files] = $2; cost[files] = $1 + header; sum += cost[files] }
@@ -128,8 +129,8 @@ if [[ ! -f "$plan" ]]; then
     plan_groups >"$plan.$$"
     mv "$plan.$$" "$plan"
 fi
-read -r -a group < <(grep -F -- "$source_file " "$plan")
-if [[ "${group[0]}" != "$source_file" ]]; then
+read -r -a group < <(grep -F -- "$source_file " "$plan") || true
+if [[ "${group[0]:-}" != "$source_file" ]]; then
     exec "$compiler" -x c++ -c /dev/null -o "$object"
 fi
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks for the tools that building needs, and installs what is missing where it may: as root on a
 # system with apt-get. Elsewhere it says what to install and fails. Asks nothing.
+# With --browser, also installs Chromium for the web page's test, which is reported as skipped without it.
 set -euo pipefail
 
 # Where bindgen looks for the library when LIBCLANG_PATH does not say.
@@ -38,8 +39,14 @@ has_rocksdb() {
     [[ -n "${ROCKSDB_LIB_DIR:-}" ]] || compgen -G "$cache/*.o" >/dev/null
 }
 
-# What only saves time: clang compiles RocksDB in half the time that g++ takes.
+wants_browser=false
+[[ "${1:-}" != --browser ]] || wants_browser=true
+
+# Optional packages. clang compiles RocksDB in half the time that g++ takes.
 wanted_packages() {
+    if $wants_browser && ! command -v chromedriver >/dev/null; then
+        echo chromium chromium-driver
+    fi
     has_rocksdb || command -v clang++ >/dev/null || echo clang
 }
 

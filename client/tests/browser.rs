@@ -3,7 +3,6 @@
 //!
 //! Owns the processes that it runs. Without Node.js the test prints the reason and is skipped.
 
-use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -47,9 +46,10 @@ fn reported(report: &Value) -> CheckResult {
 #[tokio::test]
 async fn browsers_check_proof_files_as_this_library_does() {
     if let Err(error) = Command::new("node").arg("--version").output() {
-        // Written directly: the test harness captures the output of `println!`.
-        let said = format!("browser: the stored verifier is not checked, node: {error}\n");
-        return std::io::stderr().write_all(said.as_bytes()).unwrap();
+        return ledger_test_support::skip(
+            "browser verifier",
+            format!("failed to run node: {error}"),
+        );
     }
     let state = tempfile::tempdir().unwrap();
     let trust = state.path().join("bundle");

@@ -4,8 +4,7 @@
 //! Owns the processes that it runs. Without a `python3` that has the Ed25519 package, the test prints the reason and is
 //! skipped.
 
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use crate::support::chain::{Cluster, bundle};
@@ -17,31 +16,11 @@ use ledger_client::{
 use ledger_proof::{
     TimeRule, TransactionChoice, TrustBundle, VerifiedItem, VerifiedValue, transaction,
 };
+use ledger_test_support::verifier_python;
 use ledger_types::{StateKey, VaultRef};
 
-/// Packages that the verifier needs besides the standard library.
-const NEEDED: &str =
-    "from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey";
 /// Distance between the changed bytes; not a divisor of any field's length.
 const STRIDE: usize = 31;
-
-/// A Python that can run the verifier, as in the proof crate's test of the same name.
-fn python() -> Option<PathBuf> {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-    let candidates = [target.join("python/bin/python3"), PathBuf::from("python3")];
-    let mut reasons = String::new();
-    for candidate in candidates {
-        match Command::new(&candidate).args(["-c", NEEDED]).output() {
-            Ok(output) if output.status.success() => return Some(candidate),
-            Ok(output) => reasons.push_str(&String::from_utf8_lossy(&output.stderr)),
-            Err(error) => reasons.push_str(&format!("{}: {error}\n", candidate.display())),
-        }
-    }
-    // Written directly: the test harness captures the output of `println!`.
-    let said = format!("python: the second verifier is skipped:\n{reasons}");
-    std::io::stderr().write_all(said.as_bytes()).unwrap();
-    None
-}
 
 /// The verifier's output for a file, line by line, or nothing if it is refused.
 type FileReport = Option<Vec<String>>;
@@ -167,7 +146,7 @@ pub(crate) fn damaged_files(honest: &[Vec<u8>], stride: usize) -> Vec<Vec<u8>> {
 
 #[tokio::test]
 async fn both_implementations_say_the_same_about_proof_files() {
-    let Some(python) = python() else { return };
+    let Some(python) = verifier_python("Python verifier") else { return };
     let state = tempfile::tempdir().unwrap();
     write_bundle(&state.path().join("bundle"), &bundle()).unwrap();
     let (node, address) = start().await;

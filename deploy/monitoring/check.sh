@@ -7,9 +7,7 @@ set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 directory="${CARGO_TARGET_DIR:-$here/../../target}/prometheus"
 
-say() {
-    echo "monitoring: $*" >&2
-}
+skip="$here/../../xtask/skip.sh"
 
 has_prometheus() {
     command -v promtool >/dev/null && command -v prometheus >/dev/null
@@ -29,15 +27,13 @@ unpack_prometheus() {
 }
 
 if ! python="$(command -v python3)"; then
-    say "python3 is missing, so nothing is tested"
-    exit
+    exec "$skip" "monitoring" "python3 is not installed"
 fi
 "$python" "$here/tests/page.py"
 
 PATH="$PATH:$directory/usr/bin"
 if ! has_prometheus && ! { unpack_prometheus && has_prometheus; }; then
-    say "there is no Prometheus and apt-get could not fetch it, so rules and dashboard are not tested"
-    exit
+    exec "$skip" "alert rules and dashboard" "Prometheus is not installed, and apt-get failed to download it"
 fi
 promtool check rules "$here/rules.yaml"
 promtool test rules "$here"/tests/*.yaml

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Puts the verifiers of other people that tests ask besides ours below the target directory, and what the
-# second verifier needs. They are not needed: without npm, a Python or the network it says so, and the tests that ask leave them out.
+# Installs the third-party verifiers that `make test-all` runs into the target directory. Never fails the build: tests
+# whose verifier is missing report themselves as skipped.
 set -euo pipefail
 
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
@@ -58,24 +58,5 @@ install_python() {
     fi
 }
 
-# The second verifier, proof/python/, needs one package beside the standard library.
-install_second_verifier() {
-    local directory="$checkers/../python" needs='from cryptography.hazmat.primitives.asymmetric import ed25519'
-    python3 -c "$needs" 2>/dev/null && return
-    "$directory/bin/python3" -c "$needs" 2>/dev/null && return
-    if ! command -v python3 >/dev/null; then
-        say "there is no python3, so the second verifier is left out"
-        return
-    fi
-    mkdir -p "$directory"
-    local install=("$directory/bin/python3" -m pip install --quiet --disable-pip-version-check --no-input
-        --retries 1 --requirement "$here/../python/requirements.txt")
-    if ! { "${patience[@]}" python3 -m venv "$directory" && "${patience[@]}" "${install[@]}"; } \
-        </dev/null >"$directory/pip.log" 2>&1; then
-        say "pip could not install what the second verifier needs, see $directory/pip.log"
-    fi
-}
-
 install_node
 install_python
-install_second_verifier

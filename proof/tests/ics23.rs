@@ -200,6 +200,7 @@ fn forty() -> State {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn presence_and_absence_hold_in_trees_of_all_sizes() {
     for count in [1, 2, 3, 4, 7, 16, 33, 100, 400] {
         let mut state = State::new(&some_keys(count));
@@ -221,6 +222,7 @@ fn presence_and_absence_hold_in_trees_of_all_sizes() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn the_descriptor_is_always_a_neighbour_on_the_left() {
     // Key 0x00 is the smallest possible key, so in a vault nothing is absent before it.
     let mut state = forty();
@@ -236,6 +238,7 @@ fn the_descriptor_is_always_a_neighbour_on_the_left() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn absence_between_leaves_that_are_no_neighbours_is_refused() {
     let mut state = forty();
     let keys = state.keys();
@@ -254,6 +257,7 @@ fn absence_between_leaves_that_are_no_neighbours_is_refused() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn absence_beyond_an_end_that_is_not_the_end_is_refused() {
     let mut state = forty();
     let keys = state.keys();
@@ -269,6 +273,7 @@ fn absence_beyond_an_end_that_is_not_the_end_is_refused() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn absence_of_a_present_key_by_its_own_leaf_is_refused() {
     let mut state = forty();
     let keys = state.keys();
@@ -305,6 +310,7 @@ fn leaf(proof: &mut ics23::ExistenceProof) -> &mut LeafOp {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_branch_posing_as_a_leaf_and_a_leaf_as_a_branch_are_refused() {
     let mut state = forty();
     let (root, key) = (state.root(), state.keys()[9].clone());
@@ -346,6 +352,7 @@ fn spec_with_plain_keys() -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_keys_tail_posing_as_a_key_is_refused_because_leaves_hash_keys() {
     // The key's owner appends a length and the key to be forged. If leaves contain plain keys, the front of the key
     // moves into the leaf's prefix, and the root then contains a key that nobody set: both checkers accept it. The
@@ -393,6 +400,7 @@ fn a_keys_tail_posing_as_a_key_is_refused_because_leaves_hash_keys() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn two_records_under_one_root_are_believed_by_ics23_and_refused_by_ours() {
     // A root built for this purpose, with a leaf of the same key on both sides. This is why the export is only for
     // other verifiers, not for clients of the ledger.
@@ -429,6 +437,7 @@ fn two_records_under_one_root_are_believed_by_ics23_and_refused_by_ours() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn every_changed_byte_of_a_key_record_or_step_is_refused() {
     let mut state = forty();
     let key = state.keys()[9].clone();

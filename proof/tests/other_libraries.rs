@@ -239,6 +239,7 @@ fn assert_agrees<Claim>(checker: &str, outcomes: &Value, ours: &[(Claim, bool)])
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn logs_transaction_trees_and_notes_agree_with_python() {
     let notes = note_claims();
     let shown_trees: Vec<Value> = CHECKED_TREES.iter().map(shown).collect();
@@ -247,9 +248,7 @@ fn logs_transaction_trees_and_notes_agree_with_python() {
     let Some(answers) = crate::checkers::python("logs and notes", &question) else { return };
     for (checker, answer) in answers.as_object().unwrap() {
         if answer.is_null() {
-            crate::checkers::say(&format!(
-                "logs and notes: this Python has no {checker}, it is left out"
-            ));
+            ledger_test_support::skip(checker, "not installable for this Python version");
             continue;
         }
         for (checked, answer) in CHECKED_TREES.iter().zip(answer["trees"].as_array().unwrap()) {

@@ -8,34 +8,11 @@
 #![allow(clippy::disallowed_methods, reason = "programs are run and vectors copied here")]
 
 use std::ffi::OsStr;
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
+use ledger_test_support::verifier_python;
 use serde_json::{Value, json};
-
-/// Packages that the verifier needs besides the standard library.
-const NEEDED: &str =
-    "from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey";
-
-/// A Python that can run the verifier: the one that `proof/checkers/install.sh` installed below the target directory, or
-/// the system's. `None` if neither can; the reason is printed to the terminal.
-fn python() -> Option<PathBuf> {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-    let candidates = [target.join("python/bin/python3"), PathBuf::from("python3")];
-    let mut reasons = String::new();
-    for candidate in candidates {
-        match Command::new(&candidate).args(["-c", NEEDED]).output() {
-            Ok(output) if output.status.success() => return Some(candidate),
-            Ok(output) => reasons.push_str(&String::from_utf8_lossy(&output.stderr)),
-            Err(error) => reasons.push_str(&format!("{}: {error}\n", candidate.display())),
-        }
-    }
-    // Written directly: the test harness captures the output of `println!`.
-    let said = format!("python: the second verifier is skipped:\n{reasons}");
-    std::io::stderr().write_all(said.as_bytes()).unwrap();
-    None
-}
 
 fn crate_directory() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -68,7 +45,7 @@ fn vectors() -> Vec<(String, Vec<Value>)> {
 
 #[test]
 fn all_golden_vectors_agree() {
-    let Some(python) = python() else { return };
+    let Some(python) = verifier_python("Python verifier") else { return };
     let output = check(&python, &crate_directory().join("vectors"));
     let said = text(&output.stdout);
     assert!(output.status.success(), "{said}{}", text(&output.stderr));
@@ -85,7 +62,7 @@ fn all_golden_vectors_agree() {
 
 #[test]
 fn one_flipped_answer_is_noticed() {
-    let Some(python) = python() else { return };
+    let Some(python) = verifier_python("Python verifier") else { return };
     let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join("flipped-vectors");
     let _ = std::fs::remove_dir_all(&copy);
     std::fs::create_dir_all(&copy).unwrap();
@@ -106,8 +83,9 @@ fn one_flipped_answer_is_noticed() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn its_own_tests_pass() {
-    let Some(python) = python() else { return };
+    let Some(python) = verifier_python("Python verifier") else { return };
     let arguments = ["-m", "unittest", "discover", "-s", "tests", "-t", "."];
     let output = run(&python, &arguments.map(OsStr::new));
     let said = text(&output.stderr);

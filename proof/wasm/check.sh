@@ -10,8 +10,7 @@ target_directory="${CARGO_TARGET_DIR:-target}"
 patience=(timeout 120)
 
 skip() {
-    echo "wasm: skipped, $*" >&2
-    exit 0
+    exec xtask/skip.sh "WebAssembly verifier" "$*"
 }
 
 has_target() {

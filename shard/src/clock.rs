@@ -238,8 +238,7 @@ mod tests {
     #[test]
     fn a_thread_knows_how_long_it_waited_for_a_processor() {
         if !std::path::Path::new("/proc/thread-self/schedstat").exists() {
-            eprintln!("skipped: this system does not count how long threads wait");
-            return;
+            return ledger_test_support::skip("scheduler wait time", "the kernel has no schedstat");
         }
         let (is_over, before) = (AtomicBool::new(false), processor_wait_ns());
         let busy = thread::available_parallelism().map_or(1, usize::from) + 1;

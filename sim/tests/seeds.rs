@@ -1,32 +1,50 @@
 //! Seeds that must pass, runs that must be reproducible, and deliberate bugs that must be found.
 
-use std::io::Write as _;
-
 use clap::ValueEnum as _;
 use ledger_sim::{Counts, Fault, Options, Outcome, Sabotage, replay, run, shrink};
 
-/// Number of seeds in every test run.
+/// Number of seeds in `make check`.
+const QUICK_SEEDS: u64 = 24;
+/// Number of seeds in `make test-all`: enough for every rare fault to occur many times.
 const SEEDS: u64 = 200;
 /// Events of each seed before all faults are repaired.
 const EVENTS: u64 = 15_000;
 /// Number of seeds within which a deliberate bug must be found.
 const SEEDS_TO_FIND: u64 = 60;
 
-#[test]
-fn every_invariant_holds_over_many_seeds() {
-    let (mut counts, mut events) = (Counts::default(), 0);
-    for seed in 1..=SEEDS {
-        let options = Options::new(seed, EVENTS);
-        let outcome = run(&options, None);
+/// Runs the first `seeds` seeds, asserts that every invariant holds, and returns the sum of their counts.
+#[expect(clippy::print_stdout, reason = "shown when the test fails")]
+fn run_seeds(seeds: u64, hands_over: bool) -> Counts {
+    let mut counts = Counts::default();
+    let flag = if hands_over { " --hand-over" } else { "" };
+    for seed in 1..=seeds {
+        let outcome = run(&Options { hands_over, ..Options::new(seed, EVENTS) }, None);
         if let Some(violation) = outcome.violation {
-            panic!("seed {seed}: {violation}; see it with: cargo xtask sim --seed {seed}");
+            panic!("seed {seed}: {violation}; reproduce with: cargo xtask sim{flag} --seed {seed}");
         }
         assert!(outcome.events >= EVENTS, "seed {seed} ran to its end");
         counts.add(&outcome.counts);
-        events += outcome.events;
     }
-    // Written directly, so that it appears even if the test fails; a closed stderr is no error.
-    let _ = writeln!(std::io::stderr(), "sim: {SEEDS} seeds, {events} events\n{}", counts.text());
+    println!("{seeds} seeds{flag}:\n{}", counts.text());
+    counts
+}
+
+#[test]
+fn invariants_hold_for_the_first_seeds() {
+    let counts = run_seeds(QUICK_SEEDS, false);
+    assert!(counts.replicas_compared >= 6 * QUICK_SEEDS, "every replica is compared in the end");
+}
+
+#[test]
+fn invariants_hold_for_the_first_seeds_with_vault_moves() {
+    let counts = run_seeds(QUICK_SEEDS / 2, true);
+    assert!(counts.hand_overs > QUICK_SEEDS, "vaults move: {}", counts.hand_overs);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn every_invariant_holds_over_many_seeds() {
+    let counts = run_seeds(SEEDS, false);
     for fault in Fault::value_variants() {
         let times = counts.faults.get(&fault.name()).copied().unwrap_or(0);
         assert!(times > 20, "{} happened {times} times", fault.name());
@@ -88,19 +106,9 @@ fn a_seed_runs_the_same_twice_and_its_actions_alone_do_too() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn vaults_change_hands_while_everything_goes_wrong() {
-    let mut counts = Counts::default();
-    for seed in 1..=SEEDS / 2 {
-        let options = Options { hands_over: true, ..Options::new(seed, EVENTS) };
-        let outcome = run(&options, None);
-        if let Some(violation) = outcome.violation {
-            panic!(
-                "seed {seed}: {violation}; see it with: cargo xtask sim --hand-over --seed {seed}"
-            );
-        }
-        counts.add(&outcome.counts);
-    }
-    let _ = writeln!(std::io::stderr(), "sim with hand-overs:\n{}", counts.text());
+    let counts = run_seeds(SEEDS / 2, true);
     assert!(counts.hand_overs > SEEDS, "vaults move: {}", counts.hand_overs);
     assert!(counts.relocations > SEEDS / 10, "to other nodes: {}", counts.relocations);
     assert!(counts.drivers_crashed > SEEDS / 10, "drivers crash: {}", counts.drivers_crashed);
@@ -176,6 +184,7 @@ fn what_was_repaired_stays_repaired() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn every_sabotage_is_found_and_its_short_list_still_fails() {
     for &sabotage in Sabotage::value_variants() {
         let name = sabotage.name();

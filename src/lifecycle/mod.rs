@@ -2,6 +2,7 @@
 //!
 //! Owns what every part of a node needs to start and to end in order. Must never know these parts.
 
+pub mod log_format;
 pub mod log_memory;
 pub mod log_output;
 pub mod readiness;

@@ -31,11 +31,8 @@ async fn cuts_by_the_kernel_are_survived() {
     let _slot = acquire_slot().await;
     let needed = "ip netns list && ip link add v0 type veth peer name v1 && \
                   ip rule add iif v0 to 10.77.0.2 blackhole";
-    let skipped = |why: &str| {
-        show(format_args!("no namespaces here, so cuts by the kernel are skipped: {why}"));
-    };
     let test = "chaos::namespaces::inside_of_namespaces";
-    let run = || run_isolated(test, needed, skipped);
+    let run = || run_isolated(test, needed);
     let Some(reported) = tokio::task::block_in_place(run) else { return };
     show(format_args!("in namespaces:\n{}", reported.trim_end()));
     assert!(reported.contains("0 violations"), "the round was done");

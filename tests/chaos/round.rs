@@ -47,7 +47,7 @@ pub(crate) async fn cluster_for(mix: &Mix) -> Nodes {
     let wants_disks = mix.kinds.iter().any(|(kind, _)| kind.needs_disk());
     let missing = if wants_disks { Disk::missing() } else { None };
     if let Some(why) = &missing {
-        show(format_args!("full disks and power cuts are left out: {why}"));
+        ledger_test_support::skip("chaos with full disks and power cuts", why);
     }
     let on_disks = wants_disks && missing.is_none();
     Nodes::start(server_program(), on_disks, mix.is_elastic()).await

@@ -75,7 +75,7 @@ async fn an_acknowledgement_before_the_disk_is_noticed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_acknowledgement_before_the_sync_is_noticed() {
     if let Some(why) = Disk::missing() {
-        return show(format_args!("no power can be cut here, so this is skipped: {why}"));
+        return ledger_test_support::skip("chaos with full disks and power cuts", why);
     }
     assert_noticed(UNSYNCED_ACK, &POWER_CUTS, LOST).await;
 }

@@ -43,11 +43,10 @@ impl Browser {
     pub(super) fn start(directory: &Path) -> Option<Browser> {
         let missing = ["chromium", "chromedriver"].into_iter().find_map(|program| {
             let error = Command::new(program).arg("--version").output().err()?;
-            Some(format!("browser: left out, {program}: {error}\n"))
+            Some(format!("failed to run {program}: {error}"))
         });
-        if let Some(said) = missing {
-            // Written directly, because the test harness captures the output of `print!`.
-            std::io::stderr().write_all(said.as_bytes()).unwrap();
+        if let Some(reason) = missing {
+            ledger_test_support::skip("web page in Chromium", reason);
             return None;
         }
         // It needs the port on two addresses, and one that it chooses itself may be taken on the second.

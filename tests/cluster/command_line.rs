@@ -1,6 +1,5 @@
 //! `ledger-cli` as a user runs it, with the demonstration.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -247,29 +246,9 @@ fn proofs_are_checked_offline(tool: &Tool) {
     offline.fails("get --no-such-option", 64);
 }
 
-/// A Python that can run the second verifier: from `proof/checkers/install.sh`, or the system's.
-fn verifying_python() -> Option<PathBuf> {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-    let needed = "from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey";
-    let candidates = [target.join("python/bin/python3"), PathBuf::from("python3")];
-    let works = |python: &PathBuf| {
-        Command::new(python)
-            .args(["-c", needed])
-            .output()
-            .is_ok_and(|reported| reported.status.success())
-    };
-    let found = candidates.into_iter().find(works);
-    if found.is_none() {
-        // Written directly, because the test harness captures the output of `print!`.
-        let said = b"command line: no Python for the second verifier, it is left out\n";
-        std::io::stderr().write_all(said).unwrap();
-    }
-    found
-}
-
 /// A verifier that shares no code with the tool accepts the saved proofs, and refuses modified ones.
 fn the_second_verifier_reads_what_was_saved(tool: &Tool) {
-    let Some(python) = verifying_python() else { return };
+    let Some(python) = ledger_test_support::verifier_python("Python verifier") else { return };
     let place = "-n acme -v 1";
     let past = format!("get {place} --key colour --at-height 2 --save-proof past.proof");
     tool.says(&past);
@@ -344,7 +323,6 @@ async fn the_command_line_tool_does_its_work_from_end_to_end() {
 /// The demonstration also succeeds on a small directory.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_demonstration_holds() {
-    let _slot = acquire_slot().await;
     let folder = tempfile::tempdir().unwrap();
     let input = folder.path().join("input");
     for directory in 0..40 {

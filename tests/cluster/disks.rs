@@ -30,7 +30,7 @@ impl Disk {
         match run("mount", &arguments, disk.path()) {
             true => Some(disk),
             false => {
-                eprintln!("skipped: only root may mount a disk");
+                ledger_test_support::skip("full disks", "mounting a tmpfs requires root");
                 None
             }
         }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::future::Future;
-use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -21,7 +20,6 @@ use ledger_shard::{OpenError, Store, StoreConfig};
 use ledger_tests::server_program;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Streaming};
 use tonic_types::StatusExt as _;
@@ -57,25 +55,18 @@ fn is_closed_by_harness() -> bool {
 /// False if every cluster is closed: then a test cannot run that plays an unknown peer or a node without its key. Prints so.
 pub(crate) fn may_be_open() -> bool {
     if is_closed_by_harness() {
-        // Written directly, because the test harness captures the output of `print!`.
-        std::io::stderr().write_all(b"left out: it needs an open cluster\n").unwrap();
+        ledger_test_support::skip(
+            "tests without authorization",
+            format!("{CLOSED_VARIABLE} is set"),
+        );
     }
     !is_closed_by_harness()
-}
-
-/// Number of clusters at a time. Tests mostly wait for elections and deadlines, so two need little more of a small
-/// machine than one.
-static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(2);
-
-pub(crate) async fn acquire_slot() -> SemaphorePermit<'static> {
-    CLUSTER_SLOTS.acquire().await.expect("the semaphore is never closed")
 }
 
 /// Servers in their own directory. Dropping it kills them and removes the directory.
 pub(crate) struct Cluster {
     pub(crate) servers: Vec<Server>,
     folder: TempDir,
-    _slot: SemaphorePermit<'static>,
 }
 
 impl Cluster {
@@ -95,7 +86,6 @@ impl Cluster {
 
     /// Like [`Cluster::start`], with each server's configuration modified by `change`.
     pub(crate) async fn start_as(nodes: usize, change: impl FnMut(&mut ServerSpec)) -> Cluster {
-        let slot = acquire_slot().await;
         let folder = tempfile::tempdir().unwrap();
         let mut specs = process::plan(server_program(), folder.path(), nodes).unwrap();
         specs.iter_mut().for_each(change);
@@ -104,7 +94,7 @@ impl Cluster {
             specs.iter_mut().for_each(|spec| set_join_secret(folder.path(), spec));
         }
         let servers = process::start_all(specs).await.unwrap();
-        let cluster = Cluster { servers, folder, _slot: slot };
+        let cluster = Cluster { servers, folder };
         if is_closed {
             cluster.close().await;
         }

@@ -20,10 +20,8 @@ const SNAPSHOT: &str = "/data/backups/snapshot-20240115.tar.gz";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pods_of_the_manifest_found_a_cluster_and_are_operated_as_the_guide_says() {
-    let _slot = acquire_slot().await;
     let needed = "ip link add br0 type bridge && mount -t tmpfs tmpfs /run && setpriv --version";
-    let skipped = |why: &str| eprintln!("skipped: no pods can be made here: {why}");
-    let run = || run_isolated("cluster::pods::inside_of_namespaces", needed, skipped);
+    let run = || run_isolated("cluster::pods::inside_of_namespaces", needed);
     let Some(said) = tokio::task::block_in_place(run) else { return };
     eprintln!("in namespaces:\n{}", said.trim_end());
     assert!(said.contains("all pods were operated"));
@@ -87,7 +85,7 @@ fn commands_of_the_guide_work(pods: &[Pod]) {
     if pods[0].has_program("nc") {
         pods[0].exec(&format!("nc -zv {peer} 50051"));
     } else {
-        eprintln!("skipped: nc is not installed here; the image has Debian's");
+        ledger_test_support::skip("the guide's nc command", "nc is not installed");
     }
     let said = pods[0].exec("ledger-admin cluster-status --wait-healthy 1m");
     assert!(said.starts_with("OK: 3 nodes, 8 shards"), "{said}");

@@ -4,10 +4,10 @@
 //! Owns the processes that it runs. Where `tests/python/install.sh` could not install gRPC for Python, they are skipped
 //! and the reason is printed.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use ledger_test_support::{skip, target_directory};
 use ledger_tests::repository_file;
 
 use super::harness::*;
@@ -21,16 +21,10 @@ struct Python {
 impl Python {
     /// `None` if gRPC for Python is not installed; prints why.
     fn find() -> Option<Python> {
-        let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-        let directory = target.join("clients/python");
+        let directory = target_directory().join("clients/python");
         let interpreter = std::fs::read_to_string(directory.join("interpreter"));
         if !directory.join("done").exists() {
-            let said = format!(
-                "python clients: left out, tests/python/install.sh has not installed gRPC in {}\n",
-                directory.display()
-            );
-            // Written directly, because the test harness captures the output of `print!`.
-            std::io::stderr().write_all(said.as_bytes()).unwrap();
+            skip("Python clients", "gRPC for Python is missing; run tests/python/install.sh");
             return None;
         }
         let interpreter = PathBuf::from(interpreter.unwrap().trim());

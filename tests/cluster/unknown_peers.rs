@@ -272,7 +272,6 @@ async fn only_who_has_the_secret_takes_a_lost_nodes_place() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn founders_go_on_after_a_promise_to_somebody_who_vanished() {
-    let _slot = acquire_slot().await;
     let folder = tempfile::tempdir().unwrap();
     let mut specs = plan(server_program(), folder.path(), 3).unwrap();
     let others = specs.split_off(1);

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the published clients against the server that `make test` or `make build` has built. Their crates come from the
-# registry; where it is out of reach and they were never fetched, this says so and is left out. Asks nothing.
+# Runs the published clients against the current server. Their crates come from the registry; if they cannot be fetched,
+# the check is reported as skipped.
 set -euo pipefail
 
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
@@ -8,6 +8,8 @@ root="$here/../.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$root/target}"
 TMPDIR="$("$root/xtask/test-directory.sh")"
 export TMPDIR
+
+(cd "$root" && cargo build-programs)
 
 fetch() { # MANIFEST
     cargo fetch --manifest-path "$1" --locked --offline >/dev/null 2>&1 ||
@@ -19,9 +21,8 @@ for manifest in "$here/Cargo.toml" "$here/engine/Cargo.toml"; do
         echo "$said" >&2
         # A lockfile that does not fit is a mistake, and no network's fault.
         [[ $said != *"lock file"* ]] || exit 1
-        echo "interop: the published clients cannot be fetched, so they are left out" >&2
         # The tests of the newer ones run a program of the older ones.
-        exit 0
+        exec "$root/xtask/skip.sh" "published clients" "failed to fetch their crates"
     fi
     cargo test --manifest-path "$manifest" --locked
 done

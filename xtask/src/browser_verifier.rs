@@ -92,12 +92,13 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "make test-all"]
     fn the_module_can_be_built_again() {
         let sysroot = Command::new("rustc").args(["--print", "sysroot"]).output().unwrap().stdout;
         let sysroot = String::from_utf8(sysroot).unwrap();
         if !Path::new(sysroot.trim()).join("lib/rustlib").join(TARGET).join("lib").exists() {
-            eprintln!("skipped: rustc has no {TARGET}; `rustup target add` adds it");
-            return;
+            let reason = format!("run `rustup target add {TARGET}`");
+            return ledger_test_support::skip("rebuild of verifier.wasm", reason);
         }
         let built = build(&repository_root()).unwrap();
         assert_stands_alone(&fs::read(built).unwrap());

@@ -15,7 +15,7 @@ pub mod layers;
 pub mod lockfile;
 pub mod long_runs;
 pub mod metrics_doc;
-pub mod process_tests;
+mod process_tests;
 pub mod settings;
 pub mod sources;
 pub mod tidy;

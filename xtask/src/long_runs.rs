@@ -24,7 +24,7 @@ pub const RUNS: &[LongRun] = &[
     LongRun {
         name: "chaos",
         usage: "usage: cargo xtask chaos --minutes N --mix NAME [--seed S]",
-        test: ("chaos", "chaos::soak::soak"),
+        test: "chaos::soak::soak",
         choices: &[
             Choice::new("--minutes", "LEDGER_CHAOS_MINUTES", MINUTES),
             Choice::new("--mix", "LEDGER_CHAOS_MIX", Values::Mix),
@@ -34,13 +34,13 @@ pub const RUNS: &[LongRun] = &[
     LongRun {
         name: "hand-over",
         usage: "usage: cargo xtask hand-over --count N [--seed S]",
-        test: ("chaos", "chaos::hand_overs::soak"),
+        test: "chaos::hand_overs::soak",
         choices: &[Choice::new("--count", "LEDGER_HAND_OVERS", Values::To(100_000)), SEED],
     },
     LongRun {
         name: "hostile",
         usage: "usage: cargo xtask hostile --minutes N",
-        test: ("cluster", "cluster::attacks::all_at_once::soak"),
+        test: "cluster::attacks::all_at_once::soak",
         choices: &[Choice::new("--minutes", "LEDGER_HOSTILE_MINUTES", MINUTES)],
     },
 ];
@@ -52,8 +52,8 @@ pub struct LongRun {
     pub name: &'static str,
     /// Usage text.
     pub usage: &'static str,
-    /// Its test program, and its name there.
-    test: (&'static str, &'static str),
+    /// Its name in the end-to-end binary.
+    test: &'static str,
     choices: &'static [Choice],
 }
 
@@ -143,7 +143,7 @@ impl LongRun {
         root: &Path,
         variables: &BTreeMap<&'static str, Option<String>>,
     ) -> Result<ExitStatus, Error> {
-        let mut command = long_test(root, self.test.0, self.test.1)?;
+        let mut command = long_test(root, self.test)?;
         for (variable, value) in variables {
             match value {
                 Some(value) => command.env(variable, value),
@@ -162,7 +162,7 @@ pub fn drill(root: &Path, arguments: &[String]) -> Result<ExitStatus, Error> {
         [name] => name.as_str(),
         _ => return Err(Error::Usage(DRILL_USAGE)),
     };
-    status_of(&mut long_tests(root, "cluster", (DRILLS, name))?)
+    status_of(&mut long_tests(root, DRILLS, name)?)
 }
 
 #[cfg(test)]

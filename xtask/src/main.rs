@@ -1,5 +1,5 @@
 //! Entry point of `cargo xtask`: runs the repository checks and prints their findings, prints the API reference, or
-//! starts tests with real processes, a drill, or a chaos, hostile or simulator run.
+//! starts a drill, or a chaos, hostile or simulator run.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use xtask::long_runs::{self, LongRun, RUNS};
-use xtask::{Error, api_reference, browser_verifier, process_tests, tidy};
+use xtask::{Error, api_reference, browser_verifier, tidy};
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -34,7 +34,6 @@ fn execute(root: &Path, command: &str, arguments: &[String]) -> Result<ExitCode,
         ("verifier", []) => return browser_verifier::store(root).map(|()| ExitCode::SUCCESS),
         ("sim", _) => return simulate(arguments),
         ("drill", _) => long_runs::drill(root, arguments)?,
-        ("test", _) => process_tests::run(root, arguments)?,
         _ => match RUNS.iter().find(|run| run.name == command) {
             Some(run) => return do_long_run(root, run, arguments),
             None => return Ok(show_usage()),
@@ -46,7 +45,7 @@ fn execute(root: &Path, command: &str, arguments: &[String]) -> Result<ExitCode,
 fn show_usage() -> ExitCode {
     eprintln!("usage: cargo xtask tidy");
     let usages = RUNS.iter().map(|run| run.usage);
-    for usage in usages.chain([long_runs::DRILL_USAGE, process_tests::USAGE]) {
+    for usage in usages.chain([long_runs::DRILL_USAGE]) {
         eprintln!("{}", usage.replace("usage:", "      "));
     }
     eprintln!("       cargo xtask api-reference > FILE");
@@ -55,10 +54,10 @@ fn show_usage() -> ExitCode {
     ExitCode::from(2)
 }
 
-/// Runs the simulator in a release build with the given arguments, and returns its exit code.
+/// Runs the simulator in an optimized build with debug assertions, with the given arguments, and returns its exit code.
 fn simulate(arguments: &[String]) -> Result<ExitCode, Error> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let built = ["run", "--quiet", "--release", "--package", "ledger-sim", "--"];
+    let built = ["run", "--quiet", "--profile", "sim", "--package", "ledger-sim", "--"];
     let status = Command::new(cargo).args(built).args(arguments).status();
     let status = status.map_err(|source| Error::Start { program: "cargo".to_owned(), source })?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());

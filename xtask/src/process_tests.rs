@@ -1,39 +1,14 @@
-//! `cargo xtask test`: the test programs in `tests/`, which start real processes.
-//!
-//! Owns how these are built: servers and tests with the same features, so that cargo compiles every crate once. Must
-//! never define a test.
+//! Runs single ignored tests of the end-to-end binary, for the soak tests and drills.
 
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 
 use crate::Error;
 
-/// Usage text.
-pub const USAGE: &str = "usage: cargo xtask test cluster|tool|chaos [NAME]";
-/// The test programs.
-const PROGRAMS: &[&str] = &["cluster", "tool", "chaos"];
-
-/// Arguments with which a test program runs nothing on purpose.
-const QUESTIONS: &[&str] = &["--list", "--help", "-h"];
-/// Arguments with which it runs ignored tests.
-const IGNORED: &[&str] = &["--ignored", "--include-ignored"];
-
-/// Builds what a test program needs and runs its tests. The first argument is the program; the others go to it. Errors:
-/// they match no test.
-pub fn run(root: &Path, arguments: &[String]) -> Result<ExitStatus, Error> {
-    match arguments.split_first() {
-        Some((program, rest)) if PROGRAMS.contains(&program.as_str()) => {
-            let rest: Vec<&str> = rest.iter().map(String::as_str).collect();
-            status_of(&mut prepared(root, program, &rest)?)
-        }
-        _ => Err(Error::Usage(USAGE)),
-    }
-}
-
-/// Builds what an ignored test needs, and returns the command that runs this test alone, with its files where
-/// `make test` has them.
-pub(crate) fn long_test(root: &Path, program: &str, test: &str) -> Result<Command, Error> {
-    let mut command = prepared(root, program, &["--ignored", "--exact", "--nocapture", test])?;
+/// Returns the command that runs one ignored test, with its files where `make test` has them. Errors: the tests fail to
+/// build, or there is no such test.
+pub(crate) fn long_test(root: &Path, test: &str) -> Result<Command, Error> {
+    let mut command = long_tests(root, test, "")?;
     if let Some(directory) = test_directory(root) {
         command.env("TMPDIR", directory);
     }
@@ -48,40 +23,18 @@ fn test_directory(root: &Path) -> Option<String> {
     (output.status.success() && !directory.is_empty()).then_some(directory)
 }
 
-/// Builds what ignored tests need, and returns the command that runs those of a module whose names contain this, in turn.
-/// Errors: there are none.
-pub(crate) fn long_tests(
-    root: &Path,
-    program: &str,
-    (module, name): (&str, &str),
-) -> Result<Command, Error> {
-    build(root, program)?;
-    let all = listed(root, program, &["--ignored", module])?;
-    let chosen = named(&all, module, name)?;
-    let mut command = test_program(root, program);
-    command.args(["--ignored", "--exact", "--nocapture", "--test-threads=1"]).args(chosen);
-    Ok(command)
-}
-
-/// Builds what a test program needs, and returns the command that runs it with these arguments. Errors: no test would run.
-/// The program itself would call that a success.
-fn prepared(root: &Path, program: &str, arguments: &[&str]) -> Result<Command, Error> {
-    build(root, program)?;
-    let is_question = arguments.iter().any(|argument| QUESTIONS.contains(argument));
-    if !arguments.is_empty() && !is_question {
-        let chosen = listed(root, program, arguments)?;
-        // Ignored tests are listed, and run only if that is asked for.
-        let ignored = match arguments.iter().any(|one| IGNORED.contains(one)) {
-            true => Vec::new(),
-            false => listed(root, program, &[arguments, &["--ignored"]].concat())?,
-        };
-        if chosen.iter().all(|test| ignored.contains(test)) {
-            let wanted = arguments.join(" ");
-            return Err(Error::NoTest { wanted, names: listed(root, program, &[])? });
-        }
+/// Returns the command that runs, one at a time, the ignored tests of `module` whose names contain `name`. Errors: the
+/// tests fail to build, or none matches, which the test binary would report as success.
+pub(crate) fn long_tests(root: &Path, module: &str, name: &str) -> Result<Command, Error> {
+    let mut list = ignored_tests(root);
+    let output = list.args(["--list", module]).stderr(Stdio::inherit()).output();
+    let output = output.map_err(not_started)?;
+    if !output.status.success() {
+        return Err(Error::Build);
     }
-    let mut command = test_program(root, program);
-    command.args(arguments);
+    let all = test_names(&String::from_utf8_lossy(&output.stdout));
+    let mut command = ignored_tests(root);
+    command.args(["--exact", "--nocapture", "--test-threads=1"]).args(named(&all, module, name)?);
     Ok(command)
 }
 
@@ -97,47 +50,14 @@ fn named<'a>(all: &'a [String], module: &str, name: &str) -> Result<Vec<&'a str>
     Ok(chosen)
 }
 
-/// The names of the tests that a program would consider with these arguments.
-fn listed(root: &Path, program: &str, arguments: &[&str]) -> Result<Vec<String>, Error> {
-    let mut command = test_program(root, program);
-    command.args(arguments).arg("--list").stderr(Stdio::inherit());
-    let output = command.output().map_err(not_started)?;
-    // The program has said what is wrong with the arguments.
-    if !output.status.success() {
-        return Err(Error::Usage(USAGE));
-    }
-    Ok(test_names(&String::from_utf8_lossy(&output.stdout)))
-}
-
 /// The names in the list that a test program prints.
 fn test_names(list: &str) -> Vec<String> {
     list.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect()
 }
 
-/// Builds the servers and a test program.
-fn build(root: &Path, program: &str) -> Result<(), Error> {
-    let mut command = cargo(root, "build", program);
-    match status_of(command.args(["--bin", "ledger", "--bin", "ledger-cli"]))?.success() {
-        true => Ok(()),
-        false => Err(Error::Build),
-    }
-}
-
-/// The command that runs a test program; arguments for it can be added.
-fn test_program(root: &Path, program: &str) -> Command {
-    let mut command = cargo(root, "test", program);
-    command.arg("--");
-    command
-}
-
-fn cargo(root: &Path, command: &str, program: &str) -> Command {
+fn ignored_tests(root: &Path) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.current_dir(root).args([command, "--release", "--workspace", "--locked"]).args([
-        "--features",
-        "ledger/failpoints",
-        "--test",
-        program,
-    ]);
+    cargo.current_dir(root).args(["test-e2e", "--", "--ignored"]);
     cargo
 }
 

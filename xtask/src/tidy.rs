@@ -52,6 +52,8 @@ pub fn run(root: &Path) -> Result<Vec<Finding>, Error> {
     let packages = workspace::packages(root)?;
     let mut findings = workspace::check_arrows(&packages);
     findings.extend(workspace::check_owners(&packages));
+    let unit_test_config = read(root, workspace::UNIT_TEST_CONFIG)?;
+    findings.extend(workspace::check_debug_assertions(&unit_test_config, &packages));
     findings.extend(repository.manifest_findings());
     findings.extend(repository.texts.iter().flat_map(sources::check));
     findings.extend(repository.texts.iter().flat_map(layers::check));

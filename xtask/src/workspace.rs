@@ -7,6 +7,11 @@ use cargo_metadata::MetadataCommand;
 
 use crate::{Error, Finding, TextFile};
 
+/// The crate that the tests of every other crate may use.
+const TEST_SUPPORT: &str = "ledger-test-support";
+/// The settings with which `cargo test-unit` builds our crates.
+pub const UNIT_TEST_CONFIG: &str = ".cargo/unit-tests.toml";
+
 /// Every crate of the workspace, and the workspace crates that it may depend on.
 pub const ARROWS: &[(&str, &[&str])] = &[
     ("ledger-types", &[]),
@@ -62,6 +67,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("ledger-sim", &["ledger-proof", "ledger-router", "ledger-shard-core", "ledger-types"]),
     ("xtask", &[]),
+    (TEST_SUPPORT, &[]),
 ];
 
 /// Heavy dependencies, matched by prefix, and the crates that may use them.
@@ -122,7 +128,7 @@ pub fn check_arrows(packages: &[Package]) -> Vec<Finding> {
         };
         for dependency in &package.dependencies {
             let ours = packages.iter().any(|other| other.name == *dependency);
-            if ours && !allowed.contains(&dependency.as_str()) {
+            if ours && dependency != TEST_SUPPORT && !allowed.contains(&dependency.as_str()) {
                 findings.push(Finding::new(&package.name, format!("may not name {dependency}")));
             }
         }
@@ -146,6 +152,23 @@ pub fn check_owners(packages: &[Package]) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Checks that unit tests build every crate with debug assertions. The end-to-end tests are not part of that build.
+pub fn check_debug_assertions(config: &TextFile, packages: &[Package]) -> Vec<Finding> {
+    let table: toml::Value = match toml::from_str(&config.text) {
+        Ok(table) => table,
+        Err(error) => return vec![Finding::new(&config.path, error.to_string())],
+    };
+    let is_enabled = |name: &str| {
+        let path = ["profile", "release", "package", name, "debug-assertions"];
+        path.iter().try_fold(&table, |value, key| value.get(key)) == Some(&true.into())
+    };
+    let names = packages.iter().map(|package| package.name.as_str());
+    names
+        .filter(|&name| name != "ledger-tests" && !is_enabled(name))
+        .map(|name| Finding::new(&config.path, format!("{name} needs debug-assertions = true")))
+        .collect()
 }
 
 /// Checks that a crate's manifest takes its lints and all its dependencies from the root.
@@ -236,6 +259,16 @@ mod tests {
             assert_eq!(findings.len(), 1, "{name} -> {dependency}");
         }
         assert_eq!(check_owners(&[package("ledger-shard", &["rocksdb", "raftish"])]), []);
+    }
+
+    #[test]
+    fn debug_assertions_check_reports_missing_crate() {
+        let text = "[profile.release.package]\na.debug-assertions = true\nb.opt-level = 0\n";
+        let config = TextFile { path: "config".into(), text: text.into() };
+        let packages = ["a", "b", "c"].map(|name| package(name, &[]));
+        let expected = ["b", "c"]
+            .map(|name| Finding::new("config", format!("{name} needs debug-assertions = true")));
+        assert_eq!(check_debug_assertions(&config, &packages), expected);
     }
 
     #[test]

@@ -116,6 +116,7 @@ impl Build {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn every_file_is_compiled_once_and_kept_for_other_profiles() {
     let build = Build::new();
     let (objects, printed) = build.compile_all(&["-O0", "-g", "-DKEPT=1"]);
@@ -141,6 +142,7 @@ fn every_file_is_compiled_once_and_kept_for_other_profiles() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn other_definitions_and_headers_are_another_library() {
     let build = Build::new();
     build.compile_all(&["-DONE"]);
@@ -154,6 +156,7 @@ fn other_definitions_and_headers_are_another_library() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn files_that_clash_are_compiled_one_by_one() {
     let build = Build::new();
     for number in [0, 1] {
@@ -168,6 +171,7 @@ fn files_that_clash_are_compiled_one_by_one() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_file_that_does_not_compile_leaves_nothing_behind_and_can_be_mended() {
     let build = Build::new();
     build.write_source(0, "int part_0() { return missing; }\n");
@@ -183,6 +187,7 @@ fn a_file_that_does_not_compile_leaves_nothing_behind_and_can_be_mended() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_build_that_is_killed_leaves_no_half_group_behind() {
     let build = Build::new();
     // The compiler writes a part of the object, and its caller is killed.
@@ -200,6 +205,7 @@ fn a_build_that_is_killed_leaves_no_half_group_behind() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn builds_at_the_same_time_share_whole_groups() {
     let builds = [Build::new(), Build::new()];
     fs::remove_dir(builds[1].path("cache")).unwrap();
@@ -227,6 +233,7 @@ fn builds_at_the_same_time_share_whole_groups() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_cache_that_cannot_be_written_costs_only_the_cache() {
     let build = Build::new();
     fs::remove_dir(build.path("cache")).unwrap();
@@ -284,4 +291,18 @@ fn what_is_not_rocksdb_goes_to_the_compiler_as_it_is() {
     assert!(output.status.success() && object.exists());
     assert!(build.take_calls()[0].starts_with("-O0 -g -o "));
     assert!(build.run(&["--version"]).status.success());
+}
+
+#[test]
+fn unused_sources_are_not_compiled() {
+    let build = Build::new();
+    fs::write(build.path("crate/rocksdb/db/repair.cc"), "#error must not be compiled\n").unwrap();
+    let sources = "db/file_0.cc\ndb/repair.cc\ndb/file_1.cc";
+    fs::write(build.path("crate/rocksdb_lib_sources.txt"), sources).unwrap();
+    let object = build.path("out/repair.o");
+    let output = build.run(&["-o", object.to_str().unwrap(), "-c", "rocksdb/db/repair.cc"]);
+    assert!(output.status.success() && object.exists(), "{output:?}");
+    // Nor is it part of its neighbours' group.
+    build.compile(0, &[]);
+    build.compile(1, &[]);
 }

@@ -1,16 +1,15 @@
 //! Runs the verifiers in other languages that `proof/checkers/install.sh` installed below the target directory. If one
-//! is missing, the test prints the reason and continues without it.
+//! is missing, the check is reported as skipped.
 
 #![allow(clippy::unwrap_used, reason = "a checker that answers nonsense fails its test")]
 #![allow(clippy::disallowed_methods, reason = "checkers are processes that read files")]
 #![allow(dead_code, reason = "each test file uses a part")]
 #![allow(unreachable_pub, reason = "shared by test files as a module")]
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Once;
 
+use ledger_test_support::{skip, target_directory};
 use serde_json::Value;
 
 /// Directory of the scripts.
@@ -37,23 +36,12 @@ pub fn python(test: &str, input: &Value) -> Option<Value> {
 
 /// The installation directory for a language.
 fn installed(test: &str, language: &str) -> Option<PathBuf> {
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-    let directory = target.join("checkers").join(language);
+    let directory = target_directory().join("checkers").join(language);
     if directory.join("done").exists() {
         return Some(directory);
     }
-    static SAID: Once = Once::new();
-    SAID.call_once(|| {
-        let what =
-            "is left out: proof/checkers/install.sh has not installed it below the target directory";
-        say(&format!("{test}: the check with {language} {what}"));
-    });
+    skip(&format!("{test}, third-party {language} verifier"), "run proof/checkers/install.sh");
     None
-}
-
-/// Prints directly to the terminal: the test harness hides the output of passing tests.
-pub fn say(line: &str) {
-    std::io::stderr().write_all(format!("{line}\n").as_bytes()).unwrap();
 }
 
 /// Runs a check with `input` as a file and parses its answer. Errors end the test.

@@ -7,17 +7,18 @@ use std::borrow::Cow;
 use std::fmt;
 use std::io::IsTerminal as _;
 
-use ledger::lifecycle::log_memory::PROCESS_LOG;
-use ledger::lifecycle::log_output;
 use ledger_types::{printable, printable_json};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
+use super::log_memory::PROCESS_LOG;
+use super::log_output;
+
 /// Logs events that pass the filter to standard error; as JSON or text if specified, else as text on a terminal.
 /// Errors: the system cannot start a thread.
-pub(crate) fn start(filter: &str, is_json: Option<bool>) -> std::io::Result<()> {
+pub fn start(filter: &str, is_json: Option<bool>) -> std::io::Result<()> {
     let output = log_output::standard_error()?;
     let is_terminal = std::io::stderr().is_terminal();
     let builder = tracing_subscriber::fmt()
