@@ -21,13 +21,15 @@ pub(crate) fn generate(pool: &DescriptorPool) -> String {
     }
     let mut code = String::new();
     for (name, fields) in &shapes {
-        writeln!(code, "static {}: Shape = Shape(&[{fields}]);", constant(name))
+        writeln!(code, "static {}: Shape = Shape({name:?}, &[{fields}]);", constant(name))
             .expect("a String takes all text");
     }
     for (name, bound) in &bounds {
+        let is_public_request = name.starts_with("ledger.v1.") && *bound == "REQUEST_ELEMENTS_MAX";
         writeln!(
             code,
-            "impl BoundedMessage for {} {{ const SHAPE: &'static Shape = &{}; const ELEMENTS_MAX: usize = {bound}; }}",
+            "impl BoundedMessage for {} {{ const SHAPE: &'static Shape = &{}; const ELEMENTS_MAX: usize = {bound}; \
+             const REJECTS_UNKNOWN_FIELDS: bool = {is_public_request}; }}",
             rust_path(name),
             constant(name),
         )
@@ -50,9 +52,13 @@ fn add(message: &MessageDescriptor, shapes: &mut BTreeMap<String, String>) {
     if shapes.contains_key(message.full_name()) {
         return;
     }
-    assert!(message.fields().len() <= FIELDS_MAX, "{} has too many fields", message.full_name());
+    // A reserved number is a field that published clients send and that has no meaning here.
+    let reserved: Vec<u32> = message.reserved_ranges().flatten().collect();
+    let count = message.fields().len() + reserved.len();
+    assert!(count <= FIELDS_MAX, "{} has too many fields", message.full_name());
+    let reserved = reserved.iter().map(|number| format!("({number}, FieldContent::One), "));
     let fields = message.fields().map(|field| format!("({}, {}), ", field.number(), holds(&field)));
-    shapes.insert(message.full_name().to_owned(), fields.collect());
+    shapes.insert(message.full_name().to_owned(), fields.chain(reserved).collect());
     for field in message.fields() {
         if let Kind::Message(inner) = field.kind() {
             add(&inner, shapes);

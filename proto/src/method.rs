@@ -11,6 +11,9 @@
 //! number of elements and the length of the message together limit what is decoded. Must never decode a message with
 //! more elements than its type allows, allocate while it counts, or refuse an encoding that the decoder accepts, except
 //! groups.
+//!
+//! The same pass finds unknown fields. Public requests with one are rejected, unlike in plain protobuf: a node that
+//! skipped a newer client's expiry or condition would report success for a different write.
 
 use std::cell::Cell;
 use std::marker::PhantomData;
@@ -155,6 +158,9 @@ pub fn find(path: &str) -> Option<&'static Rpc> {
 /// does not know the request.
 pub const TOO_MANY_ELEMENTS: &str = "too many elements: ";
 
+/// Prefix of the status message when a request has an unknown field. `MESSAGE.NUMBER` follows.
+pub const UNKNOWN_FIELD: &str = "unknown field: ";
+
 thread_local! {
     static DECODED_BYTES: Cell<u64> = const { Cell::new(0) };
 }
@@ -252,8 +258,8 @@ impl<U: BoundedMessage> Decoder for BoundedDecoder<U> {
     fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         let len = message.remaining();
         // The transport provides a message as one contiguous buffer.
-        let elements = match count_elements(U::SHAPE, message.chunk(), U::ELEMENTS_MAX) {
-            Ok(elements) if message.chunk().len() == len => elements,
+        let scan = match scan(U::SHAPE, message.chunk(), U::ELEMENTS_MAX) {
+            Ok(scan) if message.chunk().len() == len => scan,
             Err(refused @ ElementError::TooMany { .. }) => {
                 REFUSED_MESSAGES.fetch_add(1, Ordering::Relaxed);
                 return Err(Status::invalid_argument(format!("{TOO_MANY_ELEMENTS}{refused}")));
@@ -262,15 +268,20 @@ impl<U: BoundedMessage> Decoder for BoundedDecoder<U> {
             Err(refused) => return Err(Status::internal(refused.to_string())),
         };
         let decoded = U::decode(message).map_err(|error| Status::internal(error.to_string()))?;
-        DECODED_BYTES
-            .set(DECODED_BYTES.get().wrapping_add((len + elements * ELEMENT_BYTES) as u64));
+        if U::REJECTS_UNKNOWN_FIELDS
+            && let Some(UnknownField { message, number }) = scan.unknown
+        {
+            return Err(Status::invalid_argument(format!("{UNKNOWN_FIELD}{message}.{number}")));
+        }
+        let bytes = len + scan.elements * ELEMENT_BYTES;
+        DECODED_BYTES.set(DECODED_BYTES.get().wrapping_add(bytes as u64));
         Ok(Some(decoded))
     }
 }
 
-/// The fields of a message, by number.
+/// The full name of a message, and its fields by number.
 #[derive(Debug)]
-pub struct Shape(pub(crate) &'static [(u32, FieldContent)]);
+pub struct Shape(pub(crate) &'static str, pub(crate) &'static [(u32, FieldContent)]);
 
 /// The type of a field's content.
 #[derive(Clone, Copy, Debug)]
@@ -291,29 +302,34 @@ pub(crate) enum FieldContent {
 /// A Raft message as nodes send it in a frame. Its own library decodes it, and none of our `.proto` files defines it.
 pub static RAFT_MESSAGE: Shape = {
     use FieldContent::{Message, One, Varints};
-    static ENTRY: Shape = Shape(&[(1, One), (2, One), (3, One), (4, One), (5, One), (6, One)]);
+    static ENTRY: Shape =
+        Shape("Entry", &[(1, One), (2, One), (3, One), (4, One), (5, One), (6, One)]);
     static MEMBERS: Shape =
-        Shape(&[(1, Varints), (2, Varints), (3, Varints), (4, Varints), (5, One)]);
-    static METADATA: Shape = Shape(&[(1, Message(&MEMBERS)), (2, One), (3, One)]);
-    static SNAPSHOT: Shape = Shape(&[(1, One), (2, Message(&METADATA))]);
-    Shape(&[
-        (1, One),
-        (2, One),
-        (3, One),
-        (4, One),
-        (5, One),
-        (6, One),
-        (7, Message(&ENTRY)),
-        (8, One),
-        (9, Message(&SNAPSHOT)),
-        (10, One),
-        (11, One),
-        (12, One),
-        (13, One),
-        (14, One),
-        (15, One),
-        (16, One),
-    ])
+        Shape("ConfState", &[(1, Varints), (2, Varints), (3, Varints), (4, Varints), (5, One)]);
+    static METADATA: Shape =
+        Shape("SnapshotMetadata", &[(1, Message(&MEMBERS)), (2, One), (3, One)]);
+    static SNAPSHOT: Shape = Shape("Snapshot", &[(1, One), (2, Message(&METADATA))]);
+    Shape(
+        "Message",
+        &[
+            (1, One),
+            (2, One),
+            (3, One),
+            (4, One),
+            (5, One),
+            (6, One),
+            (7, Message(&ENTRY)),
+            (8, One),
+            (9, Message(&SNAPSHOT)),
+            (10, One),
+            (11, One),
+            (12, One),
+            (13, One),
+            (14, One),
+            (15, One),
+            (16, One),
+        ],
+    )
 };
 
 /// A request or an answer, with its shape and its element limit.
@@ -322,6 +338,8 @@ pub trait BoundedMessage: Message + Default + 'static {
     const SHAPE: &'static Shape;
     /// Most elements that are decoded.
     const ELEMENTS_MAX: usize;
+    /// True for requests of the public API. Responses and messages between nodes skip unknown fields.
+    const REJECTS_UNKNOWN_FIELDS: bool;
 }
 
 /// Why a message is not decoded.
@@ -344,14 +362,32 @@ pub enum ElementError {
 ///
 /// If there are more, or if the message is malformed.
 pub fn count_elements(shape: &Shape, message: &[u8], max: usize) -> Result<usize, ElementError> {
-    let mut walk = Walk { left: max, max };
+    Ok(scan(shape, message, max)?.elements)
+}
+
+/// A field number that a message neither declares nor reserves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct UnknownField {
+    message: &'static str,
+    number: u32,
+}
+
+struct Scan {
+    elements: usize,
+    /// The first unknown field, at any depth.
+    unknown: Option<UnknownField>,
+}
+
+fn scan(shape: &Shape, message: &[u8], max: usize) -> Result<Scan, ElementError> {
+    let mut walk = Walk { left: max, max, unknown: None };
     walk.message(shape, message, DEPTH_MAX)?;
-    Ok(max - walk.left)
+    Ok(Scan { elements: max - walk.left, unknown: walk.unknown })
 }
 
 struct Walk {
     left: usize,
     max: usize,
+    unknown: Option<UnknownField>,
 }
 
 impl Walk {
@@ -371,15 +407,17 @@ impl Walk {
                 return Err(ElementError::Malformed);
             }
             let value = value(wire_type, &mut rest)?;
-            let Some(at) = shape.0.iter().position(|(known, _)| *known == number) else {
+            let Some(at) = shape.1.iter().position(|(known, _)| *known == number) else {
                 // A checksum is the last field of its message and takes no memory.
-                let is_checksum = number == FIELD_NUMBER && rest.is_empty();
-                self.take(usize::from(!is_checksum))?;
+                if number != FIELD_NUMBER || !rest.is_empty() {
+                    self.take(1)?;
+                    self.unknown.get_or_insert(UnknownField { message: shape.0, number });
+                }
                 continue;
             };
             // The generator ensures that no message has more fields than there are bits.
             let (bit, is_sequence) = (1 << at, wire_type == 2);
-            match shape.0[at].1 {
+            match shape.1[at].1 {
                 FieldContent::One if seen & bit == 0 => seen |= bit,
                 FieldContent::Message(inner) if is_sequence => {
                     self.take(1)?;

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use ledger_proto::method::TOO_MANY_ELEMENTS;
+use ledger_proto::method::{TOO_MANY_ELEMENTS, UNKNOWN_FIELD};
 use ledger_proto::v1;
 use ledger_router::Target;
 use ledger_types::NodeId;
@@ -161,6 +161,9 @@ pub(crate) fn of_transport(status: &Status) -> Option<Failure> {
             let (max, limit) = (REQUEST_ELEMENTS_MAX, "request_elements_max");
             Some(Failure::limit("message", limit, max + 1, max))
         }
+        Code::InvalidArgument => status.message().strip_prefix(UNKNOWN_FIELD).map(|field| {
+            Failure::field(field, "is a field number that this version of the server does not know")
+        }),
         // Too large as received, or after decompression.
         Code::OutOfRange | Code::ResourceExhausted => {
             Some(Failure::RequestTooLarge { max: REQUEST_BYTES_MAX as u64 })

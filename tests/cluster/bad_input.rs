@@ -168,6 +168,13 @@ async fn page_tokens_belong_to_their_query(node: &Node, vault: VaultRef) {
     assert_limit(list("page/", "", 10_001).await, "page_items_max", 10_000, 10_001);
     assert_eq!(list("page/", &token, 2).await.unwrap().into_inner().entities.len(), 2);
 
+    let prefix = Some(v1::verified_list_request::List::EntityPrefix("page/".to_owned()));
+    let first = v1::VerifiedListRequest { list: prefix, limit: 2, ..about(vault) };
+    let page = node.ledger().verified_list(first.clone()).await.unwrap().into_inner();
+    let (page_token, min_height) = (page.next_page_token, Some(page.height + 1));
+    let newer = v1::VerifiedListRequest { page_token, min_height, ..first };
+    assert_field(node.ledger().verified_list(newer).await, "min_height");
+
     let future = v1::ListEntitiesRequest { at_height: Some(1 << 40), ..about(vault) };
     assert_unavailable(node.reads().list_entities(future).await);
 }
@@ -188,6 +195,25 @@ async fn names_are_checked(node: &Node, taken: &str) {
     assert_refused(node.admin().create_vault(nowhere).await, Code::NotFound, "NAMESPACE_NOT_FOUND");
 }
 
+/// A retention that would not take effect.
+async fn retention_is_checked(node: &Node, vault: VaultRef) {
+    let create = async |mode: v1::BlockRetentionMode| {
+        let policy = v1::BlockRetentionPolicy { mode: mode.into(), retention_blocks: 9 };
+        let request = v1::CreateVaultRequest {
+            namespace_id: wire(vault).0,
+            vault_id: wire(vault).1,
+            retention_policy: Some(policy),
+            ..v1::CreateVaultRequest::default()
+        };
+        node.admin().create_vault(request).await
+    };
+    for mode in [v1::BlockRetentionMode::Unspecified, v1::BlockRetentionMode::Full] {
+        assert_field(create(mode).await, "retention_policy.retention_blocks");
+    }
+    // The vault exists, and keeps everything.
+    assert_field(create(v1::BlockRetentionMode::Compacted).await, "retention_policy");
+}
+
 /// What no correct client sends: an expired deadline, bytes that are no message, an unknown method.
 async fn calls_by_hand_are_refused(address: &str, vault: VaultRef) {
     let path = "/ledger.v1.WriteService/Write";
@@ -198,6 +224,9 @@ async fn calls_by_hand_are_refused(address: &str, vault: VaultRef) {
     }
     let status = raw_call::call(address, path, &message, &[("grpc-timeout", "soon")]).await;
     assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
+    // Field 8 of WriteRequest does not exist.
+    let status = raw_call::call(address, path, &[&message[..], &[8 << 3, 1]].concat(), &[]).await;
+    assert_field(Err::<(), _>(status), "ledger.v1.WriteRequest.8");
     let status = raw_call::call(address, path, &[0xff; 40], &[]).await;
     assert_why(&status, Code::InvalidArgument, "MALFORMED_MESSAGE");
     let status = raw_call::call(address, "/ledger.v1.WriteService/Erase", &[], &[]).await;
@@ -247,6 +276,8 @@ async fn past_proofs_are_checked(node: &Node, vault: VaultRef, height: u64) {
         ..about(vault)
     };
     assert_unavailable(node.ledger().verified_get(get.clone()).await);
+    let unknown = v1::VerifiedGetRequest { at_height: Some(height), consistency: 9, ..get.clone() };
+    assert_field(node.ledger().verified_get(unknown).await, "consistency");
     let both = v1::VerifiedGetRequest { at_height: Some(height), min_height: Some(height), ..get };
     assert_field(node.ledger().verified_get(both).await, "at_height");
     let all =
@@ -288,6 +319,7 @@ async fn reads_of_the_past_are_checked(node: &Node, vault: VaultRef, height: u64
     assert_field(refused(&|request| request.at_height = 0).await, "at_height");
     assert_field(refused(&|request| request.key.clear()).await, "key");
     assert_unavailable(refused(&|request| request.at_height = height + 1).await);
+    assert_field(refused(&|request| request.trusted_height = Some(1)).await, "trusted_height");
     let chain = |trusted: u64, at_height: u64| {
         move |request: &mut v1::HistoricalReadRequest| {
             request.include_chain_proof = true;
@@ -321,6 +353,7 @@ async fn every_bad_request_has_its_own_refusal_and_changes_nothing() {
         ids_are_checked(node, vault).await;
         retries_are_recognised_by_their_key(node, vault).await;
         names_are_checked(node, "bad-input").await;
+        retention_is_checked(node, vault).await;
         log_proofs_are_checked(node, vault, height).await;
         reads_of_the_past_are_checked(node, vault, height).await;
         past_proofs_are_checked(node, vault, height).await;

@@ -5,6 +5,7 @@ use ledger_types::limits::CHANGE_FILTERS_MAX;
 use ledger_types::{Operation, Outcome, TxId, check_client_string};
 
 use super::ids::{ConvertError, each};
+use super::lists::resource_type;
 use crate::v1;
 use crate::v1::change::Key;
 use crate::v1::change_filter::Of;
@@ -88,7 +89,7 @@ fn checked(filter: v1::ChangeFilter) -> Result<(Of, Option<String>), ConvertErro
         Of::EntityPrefix(prefix) if prefix.is_empty() => {}
         Of::EntityPrefix(prefix) => check_client_string("entity_prefix", prefix)?,
         Of::Resource(resource) => check_client_string("resource", resource)?,
-        Of::ResourceType(kind) => check_client_string("resource_type", kind)?,
+        Of::ResourceType(kind) => resource_type(kind)?,
         Of::Subject(subject) => check_client_string("subject", subject)?,
         Of::Relationships(true) => {}
         Of::Relationships(false) => {
@@ -273,5 +274,12 @@ mod tests {
             (Ok(1_000), Ok(60_000))
         );
         assert!(heartbeat_ms(Some(999)).is_err() && heartbeat_ms(Some(60_001)).is_err());
+    }
+
+    #[test]
+    fn resource_type_with_a_colon_is_rejected_instead_of_matching_nothing() {
+        let typed = filter(Of::ResourceType("doc:".to_owned()), None);
+        let error = ChangeSelection::new(vec![typed], false).unwrap_err();
+        assert_eq!(error.field(), "filters[0].resource_type");
     }
 }

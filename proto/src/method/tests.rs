@@ -49,6 +49,24 @@ fn the_largest_requests_that_are_allowed_are_decoded() {
 }
 
 #[test]
+fn scan_finds_unknown_fields_at_any_depth_but_not_reserved_ones() {
+    let unknown = |message: &[u8]| {
+        let found = scan(v1::WriteRequest::SHAPE, message, 100).unwrap().unknown;
+        found.map(|field| (field.message, field.number))
+    };
+    assert_eq!(unknown(&[7 << 3 | 2, 2, 1 << 3, 9]), None, "the caller of published clients");
+    assert_eq!(unknown(&[8 << 3, 1]), Some(("ledger.v1.WriteRequest", 8)));
+    // operations[0].create_relationship with a fourth field.
+    let nested = [5 << 3 | 2, 4, 1 << 3 | 2, 2, 4 << 3, 1];
+    assert_eq!(unknown(&nested), Some(("ledger.v1.CreateRelationship", 4)));
+    const {
+        assert!(v1::WriteRequest::REJECTS_UNKNOWN_FIELDS);
+        assert!(!v1::WriteResponse::REJECTS_UNKNOWN_FIELDS);
+        assert!(!internal::Frame::REJECTS_UNKNOWN_FIELDS);
+    }
+}
+
+#[test]
 fn what_takes_two_bytes_each_is_not_decoded() {
     let bomb = |number: u8| [number << 3 | 2, 0].repeat(REQUEST_ELEMENTS_MAX + 2);
     let refused = Err(ElementError::TooMany { max: REQUEST_ELEMENTS_MAX });
@@ -69,8 +87,10 @@ fn what_takes_two_bytes_each_is_not_decoded() {
 
 #[test]
 fn numbers_in_lists_count_however_they_are_packed() {
-    let shape =
-        Shape(&[(1, FieldContent::Varints), (2, FieldContent::Fixed(4)), (3, FieldContent::Many)]);
+    let shape = Shape(
+        "Lists",
+        &[(1, FieldContent::Varints), (2, FieldContent::Fixed(4)), (3, FieldContent::Many)],
+    );
     let count = |message: &[u8]| count_elements(&shape, message, 100);
     assert_eq!(count(&[1 << 3 | 2, 5, 1, 0x80, 1, 2, 3]), Ok(4));
     assert_eq!(count(&[1 << 3, 5, 1 << 3, 6]), Ok(2));
@@ -105,7 +125,7 @@ fn what_is_no_message_is_malformed() {
 
 #[test]
 fn messages_in_messages_end_somewhere() {
-    static ENDLESS: Shape = Shape(&[(1, FieldContent::Message(&ENDLESS))]);
+    static ENDLESS: Shape = Shape("Endless", &[(1, FieldContent::Message(&ENDLESS))]);
     let mut message = Vec::new();
     for _ in 0..DEPTH_MAX {
         let mut outer = vec![1 << 3 | 2];

@@ -16,8 +16,8 @@ use super::{Package, package, short_name};
 const FACTS: [(&str, usize, usize); 3] =
     [("services", 6, 30), ("messages", 90, 322), ("enums", 9, 37)];
 
-/// Published fields that we do not have, with the reason. Their `caller`, who is neither checked nor kept, is missing
-/// from many messages and is not listed.
+/// Published fields that we do not have, with the reason. Their `caller` is not listed: requests without that field must
+/// reserve its number, or nodes would reject it as unknown.
 const MISSING: [(&str, &str, &str); 1] =
     [("NodeInfo", "region", "a cluster has one region, and these clients take none for it")];
 
@@ -90,8 +90,11 @@ impl Comparison<'_> {
             let field = message.field.iter().find(|field| i64::from(field.number()) == number);
             let Some(field) = field else {
                 let is_known = MISSING.iter().any(|(of, one, _)| (*of, *one) == (published, &name));
+                let is_reserved = message.reserved_range.iter().any(|range| {
+                    (i64::from(range.start())..i64::from(range.end())).contains(&number)
+                });
                 assert!(
-                    is_known || kind == "UserSlug",
+                    is_known || (kind == "UserSlug" && is_reserved),
                     "{ours} has no field for {published}.{name}"
                 );
                 self.excused.insert((published.to_owned(), name));

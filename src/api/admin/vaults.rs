@@ -165,7 +165,13 @@ impl Api {
         }
         let replication_factor = message.replication_factor;
         let command = SystemCommand::CreateVault(CreateVault { namespace, vault, retention });
-        let local = |owner| make_vault(&call, owner, &command, replication_factor);
+        let chosen = vault.filter(|_| message.retention_policy.is_some());
+        let local = async |owner| {
+            if let Some(vault) = chosen {
+                check_existing_retention(&call.context, VaultRef { namespace, vault }, retention)?;
+            }
+            make_vault(&call, owner, &command, replication_factor).await
+        };
         call.serve(method::CREATE_VAULT, VaultRef::SYSTEM, message, local).await
     }
 
@@ -333,7 +339,13 @@ pub(super) fn retention(policy: Option<&v1::BlockRetentionPolicy>) -> Result<Ret
     let Some(policy) = policy else { return Ok(Retention::KEEP_ALL) };
     match v1::BlockRetentionMode::try_from(policy.mode) {
         Ok(v1::BlockRetentionMode::Unspecified | v1::BlockRetentionMode::Full) => {
-            Ok(Retention::KEEP_ALL)
+            match policy.retention_blocks {
+                0 => Ok(Retention::KEEP_ALL),
+                _ => Err(Failure::field(
+                    "retention_policy.retention_blocks",
+                    "must be 0 unless the mode is COMPACTED",
+                )),
+            }
         }
         Ok(v1::BlockRetentionMode::Compacted) if policy.retention_blocks == 0 => {
             Err(Failure::field(
@@ -345,6 +357,23 @@ pub(super) fn retention(policy: Option<&v1::BlockRetentionPolicy>) -> Result<Ret
             Ok(Retention { mode: RetentionMode::KeepBlocks, blocks: policy.retention_blocks })
         }
         Err(_) => Err(Failure::field("retention_policy.mode", "is no known mode")),
+    }
+}
+
+/// Errors: the vault exists and was created with another retention, which creating it again would not change.
+fn check_existing_retention(
+    context: &NodeContext,
+    vault: VaultRef,
+    wanted: Retention,
+) -> Result<(), Failure> {
+    match context.directory.copy.vault(vault) {
+        VaultLookup::Known(entity)
+            if !is_deleted(&entity) && entity.retention_blocks != wanted.blocks =>
+        {
+            let problem = "differs from that of the existing vault; UpdateVault changes it";
+            Err(Failure::field("retention_policy", problem))
+        }
+        _ => Ok(()),
     }
 }
 

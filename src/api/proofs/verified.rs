@@ -123,11 +123,11 @@ impl Api {
             height: message.at_height.or(message.min_height).unwrap_or(0),
             known_size: message.known_size,
         };
+        let fresh = consistency(message.consistency)?;
         if message.at_height.is_some() {
-            let local = |owner| self.verified_past(&call, owner, &asked);
+            let local = |owner| self.verified_past(&call, owner, &asked, fresh);
             return call.serve(method::VERIFIED_GET, vault, message, local).await;
         }
-        let fresh = consistency(message.consistency)?;
         let local = |owner| self.verified_here(&call, owner, &asked, fresh);
         call.serve(method::VERIFIED_GET, vault, message, local).await
     }
@@ -161,7 +161,11 @@ impl Api {
         call: &Call,
         owner: Owner,
         asked: &VerifiedReadQuery,
+        fresh: Consistency,
     ) -> Result<v1::VerifiedGetResponse, Failure> {
+        if fresh == Consistency::Linearizable {
+            call.barrier(owner.shard).await?;
+        }
         call.check_kept(owner, asked.height)?;
         let size_min = size_over(asked.height, asked.known_size);
         let signed = self.note_over(call, owner, size_min).await?;

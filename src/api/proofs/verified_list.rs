@@ -77,6 +77,9 @@ impl Api {
             let local = |owner| self.first_page(&call, owner, &asked);
             return call.serve(method::VERIFIED_LIST, asked.vault, message, local).await;
         };
+        if asked.min_height > cursor.height {
+            return Err(Failure::field("min_height", "is above the height of the page token"));
+        }
         // Nothing is signed for a later page, so any replica that has the height may answer.
         let freshness = Freshness { consistency: Consistency::Eventual, height_min: cursor.height };
         let local = |_: &VaultRow, _: &v1::VerifiedListRequest| {

@@ -69,6 +69,18 @@ impl PastReadQuery {
     }
 }
 
+/// The height after which a request asks for headers, if it does. Errors: a trusted height that nothing would link to.
+fn headers_after(
+    include_chain_proof: bool,
+    trusted_height: Option<u64>,
+) -> Result<Option<u64>, Failure> {
+    let height = trusted_height.unwrap_or(0);
+    if height > 0 && !include_chain_proof {
+        return Err(Failure::field("trusted_height", "requires include_chain_proof"));
+    }
+    Ok(include_chain_proof.then_some(height))
+}
+
 /// Checks that the range of headers after one height up to another is valid and not too long.
 fn check_run(after: u64, last: u64) -> Result<(), Failure> {
     let field = "trusted_height";
@@ -95,7 +107,7 @@ impl Api {
     ) -> Result<Response<v1::VerifiedReadResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
-        let after = message.include_chain_proof.then(|| message.trusted_height.unwrap_or(0));
+        let after = headers_after(message.include_chain_proof, message.trusted_height)?;
         let asked = PastReadQuery::new(vault, message.key.clone(), message.at_height, after)?;
         let local = |_: &VaultRow, _: &v1::VerifiedReadRequest| {
             let found = blocking(usize::MAX, || asked.find(&call))?;
@@ -119,7 +131,7 @@ impl Api {
         if message.at_height == 0 {
             return Err(Failure::field("at_height", "is missing; the first block has no entities"));
         }
-        let after = message.include_chain_proof.then(|| message.trusted_height.unwrap_or(0));
+        let after = headers_after(message.include_chain_proof, message.trusted_height)?;
         let asked = PastReadQuery::new(vault, message.key.clone(), Some(message.at_height), after)?;
         let local = |_: &VaultRow, message: &v1::HistoricalReadRequest| {
             let found = blocking(usize::MAX, || asked.find(&call))?;
