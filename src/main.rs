@@ -14,6 +14,7 @@ use ledger::config::{
 };
 use ledger::lifecycle::log_output;
 use ledger::node;
+use rustix::fs::Mode;
 
 /// glibc's allocator kept several hundred megabytes of answered requests in its many arenas. This one returns them.
 #[global_allocator]
@@ -73,24 +74,26 @@ fn command_line() -> Command {
     let config = Command::new("config")
         .about("Shows the settings")
         .subcommand_required(true)
-        .subcommand(with_settings(print));
+        .subcommand(print);
     with_settings(Command::new("ledger"))
         .about("A verifiable, sharded ledger for authorization data")
         .version(env!("CARGO_PKG_VERSION"))
-        .subcommand(with_settings(serve))
+        .subcommand(serve)
         .subcommand(config)
 }
 
+/// Adds the settings as global options, so that they count before and after a subcommand.
 fn with_settings(command: Command) -> Command {
     let file = Arg::new("config-file")
         .long("config")
         .env("LEDGER_CONFIG")
         .value_name("FILE")
-        .help("TOML file with settings; its keys are the flags with underscores");
+        .global(true)
+        .help("TOML file with settings, or - for standard input; its keys are the flags with underscores");
     let flags = SETTINGS.iter().map(|setting| {
         let Setting { env, default, doc, .. } = setting;
         let help = format!("{doc} [env: {env}] [default: {default}]");
-        Arg::new(setting.flag).long(setting.flag).value_name("VALUE").help(help)
+        Arg::new(setting.flag).long(setting.flag).value_name("VALUE").global(true).help(help)
     });
     command.arg(file).args(flags)
 }
@@ -122,6 +125,8 @@ fn serve(arguments: &ArgMatches) -> Result<(), Box<dyn std::error::Error>> {
     for unknown in raw.warnings() {
         tracing::warn!("{unknown}");
     }
+    // RocksDB has no option for the permissions of its files, which hold all data in clear text.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     node::run(config)?;
     Ok(())
 }

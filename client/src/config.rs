@@ -6,6 +6,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ledger_proof::TrustBundle;
 use ledger_types::limits::CLIENT_ID_BYTES_MAX;
 
 use crate::error::ClientError;
@@ -23,6 +24,8 @@ pub enum TrustSource {
     Pinned,
     /// From a trust file provided by an operator.
     File(PathBuf),
+    /// Like `File`, from a bundle that the application has already read.
+    Bundle(TrustBundle),
     /// The first answer of the cluster is trusted and pinned in `state_dir`; later ones must match it.
     FirstUse,
 }
@@ -139,10 +142,13 @@ impl ClientConfig {
         if self.deadline.is_zero() || self.attempt_timeout.is_zero() {
             return refuse("deadline and attempt_timeout must be longer than zero");
         }
+        if self.retry.backoff_min > self.retry.backoff_max {
+            return refuse("retry.backoff_min must not be longer than retry.backoff_max");
+        }
         if self.trust == TrustSource::FirstUse && self.state_dir.is_none() {
             return refuse("trust on first use needs state_dir, where the first answer is pinned");
         }
-        let verifies = matches!(self.trust, TrustSource::File(_));
+        let verifies = matches!(self.trust, TrustSource::File(_) | TrustSource::Bundle(_));
         if verifies && self.state_dir.is_none() && !self.forgets_checkpoints {
             return refuse(
                 "a trust file needs state_dir, where checkpoints are remembered; set forgets_checkpoints to do without",

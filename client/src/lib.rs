@@ -36,6 +36,7 @@ mod wire;
 
 pub mod audit;
 pub mod cluster_health;
+pub mod files;
 pub mod item_lines;
 
 pub use client::Client;
@@ -75,4 +76,4 @@ pub use transport::leaders::Route;
 pub use transport::progress::CallKind;
 pub use transport::retry::RetryPolicy;
 pub use verifier::question::VerifiedOptions;
-pub use verifier::trust::{PINNED_BUNDLE_FILE, read_bundle, write_bundle};
+pub use verifier::trust::{BUNDLE_BYTES_MAX, PINNED_BUNDLE_FILE, read_bundle, write_bundle};

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
+use crate::files::with_suffix;
+
 /// The version of the format that is written, and the only one that is read.
 const FORM: u32 = 1;
 /// Appended to the name of the file to get the name of its manifest.
@@ -87,9 +89,7 @@ impl VaultSnapshotManifest {
 
     /// The path of a file's manifest: the same name with `.manifest` appended.
     pub fn path(file: &Path) -> PathBuf {
-        let mut name = file.as_os_str().to_owned();
-        name.push(SUFFIX);
-        PathBuf::from(name)
+        with_suffix(file, SUFFIX)
     }
 
     /// The manifest as stored: a JSON object.
@@ -116,14 +116,18 @@ impl VaultSnapshotManifest {
 
     /// Reads the whole file and compares it with the manifest. Errors: it does not match, or cannot be read.
     pub fn check(&self, file: &Path) -> Result<(), VaultSnapshotFault> {
-        let file = File::open(file)?;
-        let (found, reported) = (file.metadata()?.len(), self.bytes);
+        let mut measured = MeasuredWriter::new(io::sink());
+        io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, File::open(file)?), &mut measured)?;
+        self.compare(measured.measure)
+    }
+
+    /// Compares the length and digest of a file with the manifest. Errors: they do not match.
+    pub fn compare(&self, measure: Measure) -> Result<(), VaultSnapshotFault> {
+        let (found, reported) = (measure.bytes, self.bytes);
         if found != reported {
             return Err(VaultSnapshotFault::Length { found, reported });
         }
-        let mut hasher = Sha256::new();
-        io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, file), &mut hasher)?;
-        match hex::encode(hasher.finalize()) == self.sha256 {
+        match measure.sha256() == self.sha256 {
             true => Ok(()),
             false => Err(VaultSnapshotFault::Digest),
         }

@@ -339,3 +339,14 @@ async fn readers_at_once_agree_on_one_chain() {
     }
     assert_eq!(known(state.path(), VAULT).size, largest);
 }
+
+#[tokio::test]
+async fn contradictory_heights_are_rejected_before_any_request() {
+    let (node, address) = start().await;
+    let state = tempfile::tempdir().unwrap();
+    let client = client(&address, state.path()).await;
+    let options = VerifiedOptions { min_height: 5, ..VerifiedOptions::at_height(4) };
+    let error = client.verified_get(VAULT, &keys(), options).await.unwrap_err();
+    assert!(error.to_string().contains("at_height is below min_height"), "{error}");
+    assert_eq!(node.verified.count(), 0);
+}

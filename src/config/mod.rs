@@ -13,6 +13,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use ledger_client::files::reject_url;
 use strsim::levenshtein;
 use thiserror::Error;
 
@@ -220,8 +221,12 @@ impl RawConfig {
 
     fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
         let malformed = |reason: String| ConfigError::Malformed { path: path.to_owned(), reason };
-        let text = std::fs::read_to_string(path)
-            .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
+        let text = match path == Path::new("-") {
+            true => std::io::read_to_string(std::io::stdin()),
+            false => reject_url(path).and_then(|()| std::fs::read_to_string(path)),
+        };
+        let text =
+            text.map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
         let table: toml::Table = text.parse().map_err(|error| malformed(format!("{error}")))?;
         for (key, value) in table {
             let known = SETTINGS.iter().find(|setting| setting.flag.replace('-', "_") == key);

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ledger_client::files::reject_url;
 use ledger_proof::Threshold;
 use ledger_shard::DriverMode;
 use ledger_types::check_name;
@@ -108,7 +109,9 @@ pub(super) fn log_format(text: &str) -> Result<Option<bool>, String> {
 }
 
 pub(super) fn path(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() { Err("expected a path".to_owned()) } else { Ok(PathBuf::from(text)) }
+    let path = PathBuf::from(text);
+    reject_url(&path).map_err(|error| error.to_string())?;
+    if text.is_empty() { Err("expected a path".to_owned()) } else { Ok(path) }
 }
 
 pub(super) fn address(text: &str) -> Result<SocketAddr, String> {

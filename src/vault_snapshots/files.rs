@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
+use ledger_client::files::{AtomicFile, IfExists, PART_SUFFIX, create_directories};
 use ledger_client::{Measure, MeasuredWriter, VaultSnapshotManifest};
 use ledger_shard::DiskSpace;
 use ledger_types::VaultRef;
@@ -16,8 +17,6 @@ use parking_lot::Mutex;
 use super::{KEPT_PER_VAULT, VaultSnapshotError};
 
 const DIRECTORY: &str = "vault-snapshots";
-/// Suffix of a file while it is written.
-const PART: &str = ".part";
 /// Suffix of a snapshot.
 const LINES: &str = ".jsonl";
 /// Bytes written between two syncs, so that the node's log never waits behind many of them.
@@ -33,7 +32,6 @@ pub(super) fn reserve_bytes(total: u64) -> u64 {
 
 #[derive(Debug)]
 pub(super) struct Files {
-    data: PathBuf,
     root: PathBuf,
     /// Maps the disk's size to the space that must stay free.
     reserve: fn(u64) -> u64,
@@ -52,7 +50,7 @@ impl Files {
     pub(super) fn new(data: &Path, reserve: fn(u64) -> u64) -> Files {
         // Operators see the paths, and have a different working directory.
         let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
-        Files { root: data.join(DIRECTORY), data, reserve, changing: Mutex::new(()) }
+        Files { root: data.join(DIRECTORY), reserve, changing: Mutex::new(()) }
     }
 
     fn folder(&self, vault: VaultRef) -> PathBuf {
@@ -72,17 +70,12 @@ impl Files {
         go_on: &'a dyn Fn() -> bool,
     ) -> Outcome<SnapshotWriter<'a>> {
         let folder = self.folder(vault);
-        if !folder.is_dir() {
-            fs::create_dir_all(&folder).map_err(failed("make", &folder))?;
-            sync_directory(&self.root)?;
-            sync_directory(&self.data)?;
-        }
+        create_directories(&folder).map_err(failed("make", &folder))?;
         self.check_room()?;
         let path = self.path(vault, height);
-        let part = Part(beside(&path, PART));
-        let file = File::create(&part.0).map_err(failed("make", &part.0))?;
+        let file = AtomicFile::create(&path, IfExists::Replace).map_err(failed("make", &path))?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, MeasuredWriter::new(file));
-        Ok(SnapshotWriter { out, part, path, vault, synced: 0, files: self, go_on })
+        Ok(SnapshotWriter { out, path, vault, synced: 0, files: self, go_on })
     }
 
     fn check_room(&self) -> Outcome<()> {
@@ -108,26 +101,24 @@ impl Files {
         manifest: &VaultSnapshotManifest,
         is_wanted: &dyn Fn() -> Outcome<()>,
     ) -> Outcome<()> {
-        let FinishedSnapshot { part, path, vault, .. } = written;
+        let FinishedSnapshot { file, path, vault, .. } = written;
         let manifest_path = VaultSnapshotManifest::path(&path);
-        let manifest_part = Part(beside(&manifest_path, PART));
-        let made = File::create(&manifest_part.0).and_then(|mut file| {
+        let made = AtomicFile::create(&manifest_path, IfExists::Replace).and_then(|mut file| {
             file.write_all(manifest.to_json().as_bytes())?;
-            file.sync_all()
+            file.as_file().sync_all()?;
+            Ok(file)
         });
         // The vault's directory may have been removed meanwhile.
         let is_alone = self.changing.lock();
         is_wanted()?;
-        made.map_err(|error| self.write_failed(&manifest_part.0, error))?;
-        fs::rename(&part.0, &path).map_err(failed("name", &path))?;
-        let named = fs::rename(&manifest_part.0, &manifest_path);
-        if let Err(error) = named {
+        let made = made.map_err(|error| self.write_failed(&manifest_path, error))?;
+        file.commit().map_err(failed("name", &path))?;
+        if let Err(error) = made.commit() {
             // Without a manifest it does not count as a snapshot.
             let _ = fs::remove_file(&path);
             return Err(failed("name", &manifest_path)(error));
         }
         let folder = self.folder(vault);
-        sync_directory(&folder)?;
         prune(&folder, vault).map_err(failed("remove old snapshots in", &folder))?;
         drop(is_alone);
         Ok(())
@@ -176,20 +167,8 @@ impl Files {
     }
 }
 
-/// A partial file, removed on drop unless it was renamed.
-#[derive(Debug)]
-struct Part(PathBuf);
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        // On success it was renamed already; leftovers are removed at the next start.
-        let _ = fs::remove_file(&self.0);
-    }
-}
-
 pub(super) struct SnapshotWriter<'a> {
-    out: BufWriter<MeasuredWriter<File>>,
-    part: Part,
+    out: BufWriter<MeasuredWriter<AtomicFile>>,
     path: PathBuf,
     vault: VaultRef,
     synced: u64,
@@ -200,7 +179,7 @@ pub(super) struct SnapshotWriter<'a> {
 /// A complete, durable snapshot without its final name.
 #[derive(Debug)]
 pub(super) struct FinishedSnapshot {
-    part: Part,
+    file: AtomicFile,
     path: PathBuf,
     vault: VaultRef,
     measure: Measure,
@@ -217,7 +196,7 @@ impl SnapshotWriter<'_> {
     /// Writes a page of items. Errors: the caller stopped it, or the disk is too full.
     pub(super) fn page(
         &mut self,
-        write: impl FnOnce(&mut BufWriter<MeasuredWriter<File>>) -> io::Result<()>,
+        write: impl FnOnce(&mut BufWriter<MeasuredWriter<AtomicFile>>) -> io::Result<()>,
     ) -> Outcome<()> {
         #[cfg(feature = "failpoints")]
         fail::fail_point!("vault_snapshot::page");
@@ -228,7 +207,7 @@ impl SnapshotWriter<'_> {
         if self.out.get_ref().measure().bytes() - self.synced >= SYNC_BYTES {
             self.wrote(|out| {
                 out.flush()?;
-                out.get_ref().get_ref().sync_data()
+                out.get_ref().get_ref().as_file().sync_data()
             })?;
             self.synced = self.out.get_ref().measure().bytes();
             self.files.check_room()?;
@@ -238,19 +217,20 @@ impl SnapshotWriter<'_> {
 
     fn wrote(
         &mut self,
-        write: impl FnOnce(&mut BufWriter<MeasuredWriter<File>>) -> io::Result<()>,
+        write: impl FnOnce(&mut BufWriter<MeasuredWriter<AtomicFile>>) -> io::Result<()>,
     ) -> Outcome<()> {
-        write(&mut self.out).map_err(|error| self.files.write_failed(&self.part.0, error))
+        write(&mut self.out).map_err(|error| self.files.write_failed(&self.path, error))
     }
 
     /// Makes all of it durable.
     pub(super) fn finish(mut self) -> Outcome<FinishedSnapshot> {
         self.wrote(|out| {
             out.flush()?;
-            out.get_ref().get_ref().sync_all()
+            out.get_ref().get_ref().as_file().sync_all()
         })?;
         let measure = self.out.get_ref().measure().clone();
-        Ok(FinishedSnapshot { part: self.part, path: self.path, vault: self.vault, measure })
+        let file = self.out.into_parts().0.into_inner();
+        Ok(FinishedSnapshot { file, path: self.path, vault: self.vault, measure })
     }
 }
 
@@ -262,12 +242,6 @@ fn file_name(vault: VaultRef, height: u64) -> String {
 fn height_of(vault: VaultRef, name: &str) -> Option<u64> {
     let height = name.strip_suffix(LINES)?.rsplit_once("-height-")?.1.parse().ok()?;
     (file_name(vault, height) == name).then_some(height)
-}
-
-fn beside(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    PathBuf::from(name)
 }
 
 /// The entries of a directory; none if it does not exist.
@@ -300,7 +274,7 @@ fn leftovers(folder: &Path, vault: VaultRef) -> io::Result<Vec<PathBuf>> {
         .map(|(path, _)| path.clone())
         .collect();
     for path in entries(folder)? {
-        let is_part = path.to_str().is_some_and(|path| path.ends_with(PART));
+        let is_part = path.to_str().is_some_and(|path| path.ends_with(PART_SUFFIX));
         // A manifest without its file: the removal was interrupted.
         let is_manifest = path.extension().is_some_and(|kind| kind == "manifest");
         if is_part || (is_manifest && !path.with_extension("").exists()) {
@@ -322,12 +296,6 @@ fn prune(folder: &Path, vault: VaultRef) -> io::Result<()> {
         fs::remove_file(path)?;
     }
     Ok(())
-}
-
-/// Makes the names in a directory durable.
-fn sync_directory(path: &Path) -> Outcome<()> {
-    let synced = File::open(path).and_then(|directory| directory.sync_all());
-    synced.map_err(failed("sync", path))
 }
 
 #[cfg(test)]

@@ -94,6 +94,15 @@ fn flags_go_before_the_environment_and_that_before_the_file() {
 
 /// Variables for the tools, in the same shell or pod, are not an error for a server.
 #[test]
+fn settings_before_a_subcommand_take_effect() {
+    let mut command = Command::new(server_program());
+    let output = command.args(["--zone", "east", "config", "print"]).env_clear().output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("LEDGER_ZONE=east\n"), "{output:?}");
+    let output = print_settings(&[], &["--data-dir", "s3://bucket/data"]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("URLs are not"), "{output:?}");
+}
+
+#[test]
 fn variables_of_the_tools_are_none_of_the_server() {
     let mut names = Vec::new();
     for arguments in [&["--help"][..], &["get", "--help"], &["workload", "run", "--help"]] {

@@ -59,6 +59,7 @@ impl Client {
         keys: &[StateKey],
         options: VerifiedOptions,
     ) -> Result<VerifiedGet, ClientError> {
+        options.check()?;
         let question = ReadQuestion { keys, options };
         let (checked, voters) = self.verifier.prove(&self.transport, vault, &question).await?;
         let (read, proved) = checked.answer;

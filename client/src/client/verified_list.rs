@@ -105,6 +105,7 @@ impl Client {
         page_items: u32,
         options: VerifiedOptions,
     ) -> Result<VerifiedPages, ClientError> {
+        options.check()?;
         list.check().map_err(|error| ClientError::Config(error.to_string()))?;
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::VerifiedListRequest {

@@ -98,6 +98,7 @@ pub(crate) fn tls_config(directory: &Path) -> Result<ClientConfig, ClientError> 
         .with_root_certificates(roots);
     let (certificate, key) = (directory.join("tls.crt"), directory.join("tls.key"));
     let mut config = match certificate.exists() {
+        false if key.exists() => return Err(unusable(&key, &"there is no tls.crt beside it")),
         false => builder.with_no_client_auth(),
         true => {
             let secret = read(&key, PrivateKeyDer::from_pem_slice)?;

@@ -5,7 +5,6 @@
 //! the one that is replaced; the caller does the proving.
 
 use std::collections::{HashMap, VecDeque};
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,6 +13,7 @@ use ledger_types::{Digest, VaultRef};
 use parking_lot::Mutex;
 
 use crate::error::ClientError;
+use crate::files::create_directories;
 use crate::state_files::{lock_directory, read_bounded, state_error, write_atomically};
 
 /// Logs held in memory; above this, unused ones are dropped and read from disk again.
@@ -91,7 +91,7 @@ impl CheckpointStore {
     /// Opens the directory, which is created if it is missing.
     pub(crate) fn open(directory: Option<&Path>) -> Result<CheckpointStore, ClientError> {
         if let Some(directory) = directory {
-            fs::create_dir_all(directory).map_err(|source| state_error(directory, source))?;
+            create_directories(directory).map_err(|source| state_error(directory, source))?;
         }
         let directory = directory.map(Path::to_owned);
         Ok(CheckpointStore { directory, logs: Mutex::new(HashMap::new()) })
@@ -225,6 +225,8 @@ fn log_name(domain: &str, vault: VaultRef) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use ledger_proof::Origin;
 
     use super::*;

@@ -57,7 +57,7 @@ pub struct VerifiedOptions {
     pub consistency: Consistency,
     /// The lowest acceptable height, for example that of the client's own write.
     pub min_height: u64,
-    /// Exactly this height instead of the newest; `min_height` is then ignored.
+    /// Exactly this height instead of the newest. A call with a higher `min_height` fails.
     pub at_height: Option<u64>,
 }
 
@@ -72,6 +72,16 @@ impl VerifiedOptions {
     pub const fn at_height(height: u64) -> VerifiedOptions {
         let consistency = Consistency::Eventual;
         VerifiedOptions { consistency, min_height: 0, at_height: Some(height) }
+    }
+
+    /// Errors: no height satisfies both `at_height` and `min_height`.
+    pub(crate) fn check(&self) -> Result<(), ClientError> {
+        match self.at_height {
+            Some(height) if height < self.min_height => {
+                Err(ClientError::Config("at_height is below min_height".to_owned()))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Which block an answer must come from, given the known checkpoint: an answer may not be older than that.

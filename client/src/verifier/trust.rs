@@ -12,11 +12,13 @@ use tokio::sync::OnceCell;
 
 use crate::config::{ClientConfig, TrustSource};
 use crate::error::{ClientError, VerificationError};
-use crate::state_files::{read_bounded, write_atomically};
+use crate::state_files::{FILE_BYTES_MAX, read_bounded, write_atomically};
 use crate::transport::Transport;
 
 /// Name of the pinned bundle in the state directory.
 pub const PINNED_BUNDLE_FILE: &str = "trust.bundle";
+/// Largest bundle file that is read, in bytes.
+pub const BUNDLE_BYTES_MAX: u64 = FILE_BYTES_MAX;
 /// Most answers with links that are followed at a time; each contains some dozens.
 const ANSWERS_MAX: usize = 64;
 
@@ -44,6 +46,7 @@ impl TrustStore {
                 };
                 (Some(read_bundle(path)?.ok_or_else(missing)?), None, None)
             }
+            TrustSource::Bundle(bundle) => (Some(bundle.clone()), None, None),
             TrustSource::Pinned => match pinned {
                 Some(path) => (read_bundle(&path)?, None, Some(path)),
                 None => (None, None, None),
@@ -185,7 +188,7 @@ pub fn read_bundle(path: &Path) -> Result<Option<TrustBundle>, ClientError> {
     TrustBundle::decode(&bytes).map(Some).map_err(damaged)
 }
 
-/// Writes a bundle file atomically.
+/// Creates or atomically replaces a bundle file, with mode 0600.
 pub fn write_bundle(path: &Path, bundle: &TrustBundle) -> Result<(), ClientError> {
     write_atomically(path, &bundle.encode())
 }

@@ -37,7 +37,7 @@ impl std::fmt::Debug for NodeKeySeed {
 
 /// Creates the data directory if necessary and takes its lock, which is held as long as the file is open.
 pub(super) fn lock(directory: &Path) -> Result<File, OpenError> {
-    let made = DirBuilder::new().recursive(true).mode(0o750).create(directory);
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
     made.map_err(|source| OpenError::file("create the data directory", directory, source))?;
     let path = directory.join(LOCK_FILE);
     let opened = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
@@ -70,7 +70,7 @@ pub(super) fn read(directory: &Path) -> Result<Option<StoreId>, OpenError> {
 /// Writes the identity file, durably, as the last step of creating a store.
 pub(super) fn write(directory: &Path, store: StoreId) -> Result<(), OpenError> {
     let text = format!("{IDENTITY_MAGIC} {FORMAT_VERSION} {store}\n");
-    write_new(directory, IDENTITY_FILE, text.as_bytes(), 0o640)
+    write_new(directory, IDENTITY_FILE, text.as_bytes(), 0o600)
 }
 
 /// Rejects the format of a newer build.
