@@ -28,7 +28,7 @@ addresses() { # number of nodes
     for ((n = 1; n <= $1; n++)); do list+=("127.0.0.1:$((port + n))"); done
     (IFS=,; echo "${list[*]}")
 }
-cli() { "$binaries/ledger-cli" --addresses "$(addresses "$members")" --trust-on-first-use "$@"; }
+cli() { LEDGER_TRUST_ON_FIRST_USE=true "$binaries/ledger-cli" --addresses "$(addresses "$members")" "$@"; }
 
 start() { # node number
     env LEDGER_NODE_ID="node-$1" LEDGER_LISTEN_ADDR="127.0.0.1:$((port + $1))" \

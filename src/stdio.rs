@@ -6,15 +6,19 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue};
 use ledger_types::{printable, printable_json};
 
 /// Exit code that shells report for a program killed by SIGPIPE: 128 plus the signal's number.
-const PIPE_CLOSED: i32 = 141;
+pub(crate) const PIPE_CLOSED: u8 = 141;
 /// Exit code if the output could not be written.
 const NOT_WRITTEN: i32 = 1;
+
+/// Set when a command writes a file to standard output. All other output then goes to standard error.
+pub(crate) static STDOUT_CARRIES_DATA: AtomicBool = AtomicBool::new(false);
 
 /// Prints a line of cells, separated by tabs.
 pub(crate) fn line<T: AsRef<str>>(cells: &[T]) {
@@ -29,10 +33,15 @@ pub(crate) fn json(text: &str) {
 
 /// Writes part of the output unchanged. If the pipe is closed, as with `| head`, the program ends as others do.
 pub(crate) fn write(bytes: &[u8]) {
+    if STDOUT_CARRIES_DATA.load(Ordering::Relaxed) {
+        // As in `complain`.
+        let _ = io::stderr().write_all(bytes);
+        return;
+    }
     let mut out = io::stdout().lock();
     let Err(error) = out.write_all(bytes).and_then(|()| out.flush()) else { return };
     if error.kind() == ErrorKind::BrokenPipe {
-        std::process::exit(PIPE_CLOSED);
+        std::process::exit(PIPE_CLOSED.into());
     }
     complain(format_args!("cannot write to standard output: {error}"));
     std::process::exit(NOT_WRITTEN);

@@ -34,6 +34,7 @@ mod cluster {
     mod elastic_vaults;
     mod fairness;
     mod faults;
+    mod file_arguments;
     mod forwarding;
     mod harness;
     mod heights;

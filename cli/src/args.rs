@@ -8,6 +8,8 @@ use std::time::Duration;
 use clap::builder::FalseyValueParser;
 use clap::{Args, Parser};
 use ledger_client::Relationship;
+use ledger_client::files::IfExists;
+use ledger_proof::TrustBundle;
 
 use crate::commands::Command;
 use crate::names;
@@ -20,6 +22,9 @@ First steps:
   ledger-cli put -n acme -v 1 document:7#viewer@user:alice
   ledger-cli get -n acme -v 1 document:7#viewer@user:alice --trust-on-first-use
   ledger-cli list -n acme -v 1
+
+A FILE may be - for standard input or output, or a pipe. Output files are readable by their owner only, and never \
+replace an existing file without --overwrite.
 
 Exit codes: 0 it worked, 1 it failed or could not ask, 2 something was checked and is not believed, \
 3 and 4 as audit says, 10 the cluster is degraded, 11 some shard of it takes no writes, 64 the arguments make no sense.";
@@ -34,7 +39,7 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
 }
 
-/// Options of all commands.
+/// Options of all commands. `applicability.rs` rejects them where they have no effect.
 #[derive(Args, Debug)]
 pub(crate) struct GlobalOptions {
     /// Addresses of some nodes, host:port, separated by commas; the others are discovered.
@@ -87,6 +92,14 @@ pub(crate) struct GlobalOptions {
     /// ID under which the cluster deduplicates this client's writes [default: random].
     #[arg(long, env = "LEDGER_CLIENT_ID", global = true)]
     pub(crate) client_id: Option<String>,
+
+    /// The content of the trust file, read before the command runs.
+    #[arg(skip)]
+    pub(crate) trust_bundle: Option<TrustBundle>,
+
+    /// True if `--deadline` is on the command line.
+    #[arg(skip)]
+    pub(crate) is_deadline_given: bool,
 }
 
 impl GlobalOptions {
@@ -117,6 +130,20 @@ pub(crate) struct YesOption {
     /// Do not ask for confirmation; required without a terminal.
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+/// For commands whose output file is regenerated from time to time.
+#[derive(Args, Debug)]
+pub(crate) struct OverwriteOption {
+    /// Replace the file if it exists.
+    #[arg(long)]
+    overwrite: bool,
+}
+
+impl OverwriteOption {
+    pub(crate) fn if_exists(&self) -> IfExists {
+        if self.overwrite { IfExists::Replace } else { IfExists::Fail }
+    }
 }
 
 /// A relationship given in parts, for resources that contain `#`.

@@ -4,14 +4,19 @@ pub(crate) mod chunks;
 pub(crate) mod csv;
 pub(crate) mod items;
 
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::io::{self, ErrorKind};
+use std::path::Path;
 
 use clap::ValueEnum;
+use ledger_client::files::IfExists;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::failure::Failure;
+use crate::files;
+
+/// Largest progress file that is read, in bytes.
+const PROGRESS_BYTES_MAX: u64 = 64 * 1024;
 
 /// File format of items.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -22,52 +27,48 @@ pub(crate) enum FileFormat {
     Csv,
 }
 
-/// The format of a file, as given or by its extension. Errors: neither says.
-pub(crate) fn format_of(reported: Option<FileFormat>, path: &Path) -> Result<FileFormat, Failure> {
+/// The format as given, or by the file's extension. A stream defaults to JSON lines, so that `export -` can be piped into
+/// `import -`. Errors: a regular file has no known extension.
+pub(crate) fn format_of(
+    given: Option<FileFormat>,
+    path: &Path,
+    is_stream: bool,
+) -> Result<FileFormat, Failure> {
     let by_name = || match path.extension()?.to_str()? {
         "csv" => Some(FileFormat::Csv),
         "jsonl" | "ndjson" | "json" => Some(FileFormat::Jsonl),
         _ => None,
     };
-    reported
-        .or_else(by_name)
-        .ok_or_else(|| Failure::failed("give --format: the file's name does not tell"))
-}
-
-/// The file's path with a suffix appended.
-pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    PathBuf::from(name)
+    let format = given.or_else(by_name).or(is_stream.then_some(FileFormat::Jsonl));
+    format.ok_or_else(|| Failure::failed("give --format: the file's name does not tell"))
 }
 
 /// Reads the small file that records the progress of a transfer; `None` if there is none. Errors: it cannot be read, or
 /// this tool did not write it.
 pub(crate) fn load_progress<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Failure> {
-    let bytes = match std::fs::read(path) {
+    let bytes = match files::read(path, PROGRESS_BYTES_MAX) {
         Ok(bytes) => bytes,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(Failure::file(path, &error)),
     };
     let read = serde_json::from_slice(&bytes);
     read.map(Some).map_err(|error| Failure::failed(format!("{}: {error}", path.display())))
 }
 
-/// Replaces it. It is complete or absent, whenever the process ends.
-pub(crate) fn save_progress<T: Serialize>(path: &Path, progress: &T) -> Result<(), Failure> {
-    let written = || -> std::io::Result<()> {
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-        let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new(".")))?;
-        serde_json::to_writer_pretty(&mut file, progress)?;
-        file.write_all(b"\n")?;
-        file.as_file().sync_data()?;
-        file.persist(path)?;
-        Ok(())
-    };
-    written().map_err(|error| Failure::file(path, &error))
+/// Writes it. It is complete or absent, whenever the process ends.
+pub(crate) fn save_progress<T: Serialize>(
+    path: &Path,
+    progress: &T,
+    if_exists: IfExists,
+) -> io::Result<()> {
+    let json = serde_json::to_string_pretty(progress)?;
+    files::write(path, format!("{json}\n").as_bytes(), if_exists)
 }
 
-/// Removes it when the transfer is done.
+/// Removes it, if there is one, when the transfer is done.
 pub(crate) fn remove_progress(path: &Path) -> Result<(), Failure> {
-    std::fs::remove_file(path).map_err(|error| Failure::file(path, &error))
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Failure::file(path, &error)),
+        _ => Ok(()),
+    }
 }

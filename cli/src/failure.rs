@@ -10,6 +10,7 @@ use ledger_client::{ClientError, Reason};
 use crate::process::ProcessError;
 use crate::program_name;
 use crate::replicas::ReplicaError;
+use crate::stdio::PIPE_CLOSED;
 
 /// Exit code for a command that failed or got no answer.
 const FAILED: u8 = 1;
@@ -61,8 +62,11 @@ impl Failure {
         Failure::failed(format!("{what}: {error}"))
     }
 
-    /// A file could not be used.
+    /// A file could not be used. A pipe without a reader ends the command quietly, as SIGPIPE would.
     pub(crate) fn file(path: &Path, error: &std::io::Error) -> Failure {
+        if error.kind() == ErrorKind::BrokenPipe {
+            return Failure::reported(PIPE_CLOSED);
+        }
         Failure::failed(format!("{}: {error}", path.display()))
     }
 

@@ -80,7 +80,7 @@ pub(crate) fn run() -> ExitCode {
     });
     let outcome = arguments.and_then(|arguments| parse(&arguments)).and_then(|options| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(CallError::Input)?.block_on(execute(&options))
+        runtime.map_err(CallError::Input)?.block_on(execute_in_time(&options))
     });
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -100,7 +100,7 @@ pub(crate) fn refusal(arguments: &[String]) -> Option<String> {
 fn parse(arguments: &[String]) -> Result<Options, CallError> {
     let usage = |what: &str| CallError::Usage(what.to_owned());
     let (mut options, mut plain, mut words) = (Options::default(), false, Vec::new());
-    let mut rest = arguments.iter();
+    let (mut rest, mut seen) = (arguments.iter(), BTreeSet::new());
     while let Some(argument) = rest.next() {
         let Some(flag) = argument.strip_prefix('-') else {
             words.push(argument.clone());
@@ -111,9 +111,13 @@ fn parse(arguments: &[String]) -> Result<Options, CallError> {
             Some((flag, value)) => (flag, Some(value.to_owned())),
             None => (flag, None),
         };
+        if !seen.insert(flag) {
+            return Err(usage(&format!("-{flag} is given twice")));
+        }
+        let is_true = value.as_deref().is_none_or(|value| value == "true");
         let mut value = || value.clone().or_else(|| rest.next().cloned());
         match flag {
-            "plaintext" => plain = true,
+            "plaintext" => plain = is_true,
             "d" => options.data = Some(value().ok_or_else(|| usage("-d needs a value"))?),
             "max-time" => {
                 let seconds = value().and_then(|text| text.parse().ok());
@@ -128,7 +132,16 @@ fn parse(arguments: &[String]) -> Result<Options, CallError> {
     if !plain {
         return Err(usage("this program cannot encrypt: give -plaintext"));
     }
+    if what == "list" && options.data.is_some() {
+        return Err(usage("-d has no effect on list"));
+    }
     Ok(Options { address, what, ..options })
+}
+
+/// Applies `-max-time` to everything: the request's own deadline covers neither reflection nor the messages of a stream.
+async fn execute_in_time(options: &Options) -> Result<(), CallError> {
+    let limited = tokio::time::timeout(options.time_max.unwrap_or(Duration::MAX), execute(options));
+    limited.await.map_err(|_| Status::deadline_exceeded("-max-time has passed"))?
 }
 
 async fn execute(options: &Options) -> Result<(), CallError> {
@@ -233,7 +246,15 @@ fn requests(
     let documents = serde_json::Deserializer::from_str(&text).into_iter::<serde_json::Value>();
     let messages = documents.map(|document| DynamicMessage::deserialize(method.input(), document?));
     let messages: Result<Vec<DynamicMessage>, serde_json::Error> = messages.collect();
-    messages.map_err(|error| CallError::Request(method.full_name().to_owned(), error))
+    let name = method.full_name();
+    let messages = messages.map_err(|error| CallError::Request(name.to_owned(), error))?;
+    if messages.len() > 1 && !method.is_client_streaming() {
+        return Err(CallError::Usage(format!(
+            "{name} takes one message, -d has {}",
+            messages.len()
+        )));
+    }
+    Ok(messages)
 }
 
 /// Calls a method of any kind: on the wire, a single message is a stream of one.
@@ -303,7 +324,7 @@ mod tests {
         let (address, what) = ("h:1".to_owned(), "a.B/C".to_owned());
         let plain = Options { address, what, ..Options::default() };
         assert_eq!(parsed("-plaintext h:1 a.B/C"), Ok(plain));
-        for line in ["--plaintext -d {} h:1 list", "-d={} h:1 -plaintext list"] {
+        for line in ["--plaintext -d {} h:1 a.B/C", "-d={} h:1 -plaintext a.B/C"] {
             assert_eq!(parsed(line).unwrap().data.as_deref(), Some("{}"), "{line}");
         }
         let time = parsed("-plaintext -max-time 1.5 h:1 list").unwrap().time_max;
@@ -314,6 +335,9 @@ mod tests {
             ("-plaintext -insecure h:1 list", "no option -insecure"),
             ("-plaintext h:1 list -d", "-d needs a value"),
             ("-plaintext -max-time -1 h:1 list", "needs seconds"),
+            ("-plaintext=false h:1 list", "give -plaintext"),
+            ("-plaintext -d {} h:1 list", "-d has no effect"),
+            ("-plaintext -d {} -d {} h:1 a.B/C", "-d is given twice"),
         ] {
             let error = parsed(line).unwrap_err();
             assert!(error.contains(words) && error.contains("usage:"), "{line}: {error}");

@@ -5,6 +5,9 @@
 //! the cluster is degraded, 11 a shard has no majority, 64 invalid arguments. The public modules start servers, compare
 //! their replicas and parse command lines; tests use them, too.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests prepare their own files"))]
+
+mod applicability;
 mod archive;
 mod args;
 mod bulk;
@@ -14,6 +17,7 @@ mod commands;
 #[path = "../../client/src/cluster_health/example.rs"]
 mod example;
 mod failure;
+mod files;
 mod grpcurl;
 mod names;
 mod output;
@@ -21,6 +25,7 @@ pub mod process;
 mod progress_display;
 pub mod replicas;
 mod session;
+mod signals;
 #[path = "../../src/stdio.rs"]
 mod stdio;
 mod survey;
@@ -30,12 +35,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
-use clap::Parser as _;
 use ledger_client::cluster_health as health;
 #[cfg(test)]
 use ledger_client::{ClientError, NodeAnswer};
 
 use crate::args::Arguments;
+use crate::command_line::CommandLine;
 use crate::failure::Failure;
 
 /// The names of the program, the usual one first.
@@ -58,8 +63,8 @@ pub fn run() -> ExitCode {
     if program_name() == grpcurl::NAME {
         return grpcurl::run();
     }
-    let arguments = match Arguments::try_parse() {
-        Ok(arguments) => arguments,
+    let CommandLine { arguments, warnings, .. } = match command_line::parse(std::env::args_os()) {
+        Ok(line) => line,
         Err(mut error) => {
             stdio::usage(&mut error);
             return match error.use_stderr() {
@@ -68,7 +73,10 @@ pub fn run() -> ExitCode {
             };
         }
     };
-    match execute(&arguments) {
+    for warning in warnings {
+        stdio::complain(format_args!("warning: {warning}"));
+    }
+    match execute(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !failure.message().is_empty() {
@@ -79,7 +87,10 @@ pub fn run() -> ExitCode {
     }
 }
 
-fn execute(arguments: &Arguments) -> Result<(), Failure> {
+fn execute(mut arguments: Arguments) -> Result<(), Failure> {
+    // Read once: it may be a pipe, and some commands create several clients.
+    let trust = arguments.global.trust.as_deref();
+    arguments.global.trust_bundle = trust.map(session::read_trust_file).transpose()?;
     let threads = arguments.command.threads();
     let mut runtime = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),

@@ -8,7 +8,7 @@ use std::io::{IsTerminal as _, Write as _};
 
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
-use ledger_types::{printable, printable_json};
+use ledger_types::printable;
 use serde_json::{Value, json};
 
 use crate::failure::Failure;
@@ -80,16 +80,6 @@ pub(crate) fn line<T: AsRef<str>>(format: Format, cells: &[T], json: &Value) {
 
 pub(crate) fn document(json: &Value) {
     stdio::json(&format!("{json:#}"));
-}
-
-/// Writes lines of data, unchanged unless standard output is a terminal.
-pub(crate) fn data(lines: &[u8]) {
-    if !std::io::stdout().is_terminal() {
-        return stdio::write(lines);
-    }
-    for line in String::from_utf8_lossy(lines).lines() {
-        stdio::line(&[printable_json(line)]);
-    }
 }
 
 /// Asks at the terminal before something is deleted for good. Errors: the answer is no, or there is no terminal.

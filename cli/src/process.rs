@@ -3,15 +3,19 @@
 //! Owns the processes it started, by their ids, and the ports it chose for them. Must never signal a process that it
 //! did not start, and never wait without a limit.
 
+#![expect(clippy::disallowed_methods, reason = "logs of child processes and /proc, not arguments")]
+
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use ledger_client::files::FILE_MODE;
 use rustix::process::{Pid, Signal, kill_process};
 use thiserror::Error;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -169,7 +173,7 @@ impl Server {
     pub fn resume(&mut self) -> Result<(), ProcessError> {
         assert!(self.child.is_none(), "node {} runs already", self.spec.name);
         let path = &self.spec.log_file;
-        let opened = OpenOptions::new().create(true).append(true).open(path);
+        let opened = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(path);
         let log = opened.map_err(ProcessError::system(format!("open {}", path.display())))?;
         let copy = log.try_clone().map_err(ProcessError::system("share the log file"))?;
         // In its own process group: this process decides which of the terminal's signals to pass on.

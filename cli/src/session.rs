@@ -1,15 +1,16 @@
 //! Connects a client as the arguments say, and resolves the vault that a command uses.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ledger_client::{Client, ClientConfig, Consistency, Reason, TrustSource};
+use ledger_client::{BUNDLE_BYTES_MAX, Client, ClientConfig, Consistency, Reason, TrustSource};
+use ledger_proof::TrustBundle;
 use ledger_types::{NamespaceId, VaultId, VaultRef};
 
 use crate::args::{GlobalOptions, VaultChoice};
 use crate::failure::Failure;
 use crate::names::{self, NamespaceChoice, VaultName};
-use crate::stdio;
+use crate::{files, stdio};
 
 /// Time limit for checking whether a number is also a name.
 pub(crate) const NAME_LOOKUP_TIME: Duration = Duration::from_secs(1);
@@ -17,8 +18,8 @@ pub(crate) const NAME_LOOKUP_TIME: Duration = Duration::from_secs(1);
 /// Client settings from the arguments.
 pub(crate) fn config(global: &GlobalOptions) -> ClientConfig {
     let mut config = ClientConfig::new(global.addresses.clone());
-    config.trust = match (&global.trust, global.trust_on_first_use) {
-        (Some(file), _) => TrustSource::File(file.clone()),
+    config.trust = match (&global.trust_bundle, global.trust_on_first_use) {
+        (Some(bundle), _) => TrustSource::Bundle(bundle.clone()),
         (None, true) => TrustSource::FirstUse,
         (None, false) => TrustSource::Pinned,
     };
@@ -35,6 +36,13 @@ pub(crate) fn config(global: &GlobalOptions) -> ClientConfig {
         config.client_id.clone_from(client_id);
     }
     config
+}
+
+/// Reads a trust file. Errors: it cannot be read, or holds no trust bundle.
+pub(crate) fn read_trust_file(path: &Path) -> Result<TrustBundle, Failure> {
+    let bytes = files::read(path, BUNDLE_BYTES_MAX).map_err(|error| Failure::file(path, &error))?;
+    let bundle = TrustBundle::decode(&bytes);
+    bundle.map_err(|error| Failure::failed(format!("{} is damaged: {error}", path.display())))
 }
 
 pub(crate) async fn connect(global: &GlobalOptions) -> Result<Client, Failure> {

@@ -23,7 +23,7 @@ const BODY: u8 = 1;
 fn audit(tool: &Tool, vault: VaultRef, more: &str) -> (Value, i32) {
     let (namespace, vault) = (vault.namespace.0, vault.vault.0);
     let line = format!(
-        "--trust-on-first-use --deadline 3s audit -n {namespace} -v {vault} --report audit.json {more}"
+        "--trust-on-first-use --deadline 3s audit -n {namespace} -v {vault} --report audit.json --overwrite {more}"
     );
     let output = tool.command(&line).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr).into_owned();

@@ -118,7 +118,7 @@ pub(super) fn the_nightly_job_keeps_the_newest_snapshots(tool: &Tool) {
     let old = snapshots_of(2001, 20);
     old.iter().for_each(|name| job.put(name));
     // What jobs left that were killed, or whose file was not sound.
-    job.put("ledger-20010121T021700Z.tar.gz.part");
+    job.put("ledger-20010121T021700Z.tar.gz.a1B2c3.part");
     job.put("ledger-20010122T021700Z.tar.gz.bad");
     std::fs::create_dir(job.volume.join(".ledger-cli-killed")).unwrap();
     let made = job.makes(tool);

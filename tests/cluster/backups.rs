@@ -103,18 +103,22 @@ fn vaults_of(manifest: &Value) -> Vec<(VaultRef, u64)> {
 /// Kills the tool while it writes a snapshot. No file has that name then, and the next attempt begins anew.
 fn a_creation_is_killed(tool: &Tool) {
     let file = tool.folder.join("backups/all.tar.gz");
-    let part = tool.folder.join("backups/all.tar.gz.part");
+    let has_part = || {
+        let entries = std::fs::read_dir(file.parent().unwrap()).into_iter().flatten().flatten();
+        let mut parts = entries.filter(|entry| entry.path().extension() == Some("part".as_ref()));
+        parts.any(|part| part.metadata().is_ok_and(|part| part.len() > 0))
+    };
     let mut command = tool.command("snapshot create backups/all.tar.gz");
     let mut create = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let begun = Instant::now();
-    while !std::fs::metadata(&part).is_ok_and(|part| part.len() > 0) {
+    while !has_part() {
         assert!(begun.elapsed() < WAIT_MAX, "nothing was written");
         assert!(create.try_wait().unwrap().is_none(), "the snapshot was not seen in the middle");
         std::thread::sleep(Duration::from_millis(1));
     }
     create.kill().unwrap();
     create.wait().unwrap();
-    assert!(part.exists() && !file.exists());
+    assert!(has_part() && !file.exists());
 }
 
 /// Makes a snapshot of a cluster of three under load, and returns what each vault held in it.

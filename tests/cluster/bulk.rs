@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use ledger_client::{Relationship, Tip};
-use serde_json::Value;
 use tonic::Streaming;
 
 use super::backups::{Held, held, unversioned};
@@ -119,7 +117,7 @@ async fn round_trip(bench: &Bench) {
     bench.tool.json(&bench.line("import", 2, "out.csv"));
     let ties = contents(&bench.client, bench.vaults[2]).await;
     assert_eq!((ties.0.len(), ties.1), (0, first.1));
-    bench.tool.refuses(&bench.line("export", 0, "out.csv"), 1, &["is there already"]);
+    bench.tool.refuses(&bench.line("export", 0, "out.csv"), 1, &["already exists"]);
 }
 
 /// Every bad line is reported with its number and field, and no good one is lost.
@@ -300,19 +298,11 @@ async fn an_import_goes_on_with_the_same_file_only() {
     // Small chunks, so that it takes a while.
     let line = bench.line("import", 0, "many.csv --chunk-items 20");
     let mut killed = start(&mut bench.tool.command(&line));
-    let progress = bench.tool.folder.join("many.csv.ledger-import");
-    eventually("progress is kept", || async { kept_chunks(&progress) }).await;
+    bench.wait_height(0, 1).await;
     killed.kill().unwrap();
     killed.wait().unwrap();
     let changed = bench.read("many.csv").replacen("user:3\n", "user:x\n", 1);
     bench.write("many.csv", &changed);
     bench.tool.refuses(&line, 1, &["is not the file of which a part was imported"]);
     bench.tool.refuses(&bench.line("import", 0, "many.csv --chunk-items 7"), 1, &["is unfinished"]);
-}
-
-/// Fails until the import has saved that some chunks are durable.
-fn kept_chunks(path: &Path) -> Result<(), String> {
-    let text = std::fs::read(path).map_err(|error| error.to_string())?;
-    let kept: Value = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
-    if kept["chunks"].as_u64() > Some(0) { Ok(()) } else { Err(kept.to_string()) }
 }

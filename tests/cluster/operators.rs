@@ -176,7 +176,7 @@ async fn a_frozen_node_holds_up_no_answer(cluster: &Cluster, operator: &Operator
 
 /// The file of all nodes, without what nobody else may see.
 fn a_bundle_is_written(operator: &Operator, reached: &str) -> String {
-    let said = operator.says("ledger-admin debug-bundle all.tar.gz", 0);
+    let said = operator.says("ledger-admin debug-bundle all.tar.gz --overwrite", 0);
     assert!(said.contains(reached), "{said}");
     let read = |arguments: &[&str]| {
         let mut command = Command::new("tar");

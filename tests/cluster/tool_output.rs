@@ -115,6 +115,8 @@ async fn no_name_forges_a_line_of_any_command() {
         assert!(!answer.is_empty(), "{line}");
         assert_shown_as_text(&line, &answer);
         assert_shown_as_text(&line, &complaint);
+        // Saved proofs are never replaced.
+        let line = line.replace("--save-proof ", "--save-proof second-");
         let (_, json, _) = run(&tool, &format!("-o json {line}"), rest);
         assert_shown_as_text(&line, &json);
         let values = serde_json::Deserializer::from_str(&json).into_iter::<Value>();

@@ -5,9 +5,7 @@
 //! signatures when the last of them is there: whoever acts on blocks reads the file twice.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read as _};
-use std::path::Path;
+use std::io::{self, BufRead as _, BufReader, Read};
 
 use flate2::bufread::GzDecoder;
 use ledger_client::{SavedProof, SavedProofError, VerificationError, VerifiedValues};
@@ -99,16 +97,14 @@ pub(crate) struct Snapshot {
     pub(crate) largest_blocks: BTreeMap<VaultRef, usize>,
 }
 
-type Archive = tar::Archive<GzDecoder<BufReader<File>>>;
-
 /// Reads and checks a whole snapshot, and hands out its parts. With a trust bundle, it must be that cluster's.
 pub(crate) fn read(
-    path: &Path,
+    input: impl Read,
     trusted: Option<&TrustBundle>,
     take: &mut dyn FnMut(Part) -> Result<(), Fault>,
 ) -> Result<Snapshot, Fault> {
-    let file = BufReader::with_capacity(BUFFER_BYTES, File::open(path).map_err(Fault::File)?);
-    let mut archive: Archive = tar::Archive::new(GzDecoder::new(file));
+    let file = BufReader::with_capacity(BUFFER_BYTES, input);
+    let mut archive = tar::Archive::new(GzDecoder::new(file));
     // Otherwise the library itself reads some headers into memory, however long they are.
     let entries = archive.entries().map_err(Fault::of_read)?.raw(true);
     let snapshot = Files { entries, peeked: None }.snapshot(trusted, take)?;
@@ -128,13 +124,13 @@ pub(crate) fn read(
 }
 
 /// The files of the archive, in order.
-struct Files<'a> {
-    entries: tar::Entries<'a, GzDecoder<BufReader<File>>>,
+struct Files<'a, R: Read> {
+    entries: tar::Entries<'a, R>,
     /// A file that was read before it was wanted.
     peeked: Option<(String, Vec<u8>)>,
 }
 
-impl Files<'_> {
+impl<R: Read> Files<'_, R> {
     fn next(&mut self) -> Result<(String, Vec<u8>), Fault> {
         if let Some(peeked) = self.peeked.take() {
             return Ok(peeked);

@@ -3,13 +3,9 @@
 //! The same file and chunk size must always give the same chunks: a resumed import relies on it. Must never accept part
 //! of a line.
 
-use std::fs::File;
-use std::io::{BufRead as _, BufReader, Error, ErrorKind, Read as _};
-use std::path::Path;
+use std::io::{BufRead as _, BufReader, Error, ErrorKind, Read};
 
 use ledger_client::ImportChunk;
-use ledger_proof::hash;
-use ledger_types::Digest;
 
 use super::csv::{Dialect, FirstRow};
 use super::items::{self, Fault, Item};
@@ -41,8 +37,6 @@ pub(crate) struct Chunk {
     /// Starts at 1.
     pub(crate) number: u64,
     pub(crate) items: ImportChunk,
-    /// Digest of the file up to the end of this chunk.
-    pub(crate) digest: Digest,
     /// Offset of its end in the file.
     pub(crate) end: u64,
 }
@@ -54,8 +48,8 @@ impl Chunk {
 }
 
 /// The chunks of a file, from its beginning.
-pub(crate) struct Chunks {
-    reader: BufReader<File>,
+pub(crate) struct Chunks<R> {
+    reader: BufReader<R>,
     format: FileFormat,
     /// CSV dialect, known after the first row.
     dialect: Option<Dialect>,
@@ -65,18 +59,13 @@ pub(crate) struct Chunks {
     number: u64,
     line: u64,
     end: u64,
-    digest: Digest,
     buffer: Vec<u8>,
 }
 
-impl Chunks {
-    pub(crate) fn open(
-        path: &Path,
-        format: FileFormat,
-        items_max: usize,
-    ) -> std::io::Result<Chunks> {
-        Ok(Chunks {
-            reader: BufReader::with_capacity(BUFFER_BYTES, File::open(path)?),
+impl<R: Read> Chunks<R> {
+    pub(crate) fn new(input: R, format: FileFormat, items_max: usize) -> Chunks<R> {
+        Chunks {
+            reader: BufReader::with_capacity(BUFFER_BYTES, input),
             format,
             dialect: None,
             heading: None,
@@ -84,9 +73,8 @@ impl Chunks {
             number: 0,
             line: 0,
             end: 0,
-            digest: Digest::ZERO,
             buffer: Vec::new(),
-        })
+        }
     }
 
     /// The next chunk; `None` at the end. Invalid lines go to `bad`. Errors: the file cannot be read, or its first line
@@ -128,8 +116,7 @@ impl Chunks {
             return Ok(None);
         }
         self.number += 1;
-        let (number, digest, end) = (self.number, self.digest, self.end);
-        Ok(Some(Chunk { number, items, digest, end }))
+        Ok(Some(Chunk { number: self.number, items, end: self.end }))
     }
 
     /// Parses the line in the buffer. `None` for an empty line or a heading.
@@ -194,8 +181,6 @@ impl Chunks {
                 return Err(Error::new(ErrorKind::InvalidData, what));
             }
         }
-        let chained = [&self.digest.0[..], &self.buffer].concat();
-        self.digest = hash::plain(&chained);
         Ok(Some(is_whole))
     }
 }
@@ -213,10 +198,7 @@ mod tests {
         format: FileFormat,
         items_max: usize,
     ) -> std::io::Result<(Vec<Chunk>, Vec<BadLine>)> {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("items");
-        std::fs::write(&path, bytes).unwrap();
-        let mut source = Chunks::open(&path, format, items_max)?;
+        let mut source = Chunks::new(bytes, format, items_max);
         let (mut found, mut bad) = (Vec::new(), Vec::new());
         let mut take = |line| {
             bad.push(line);
@@ -278,15 +260,5 @@ mod tests {
         assert_eq!(reported, [(3, "line"), (6, "relation")]);
         assert_eq!(bad[0].text, b"bad");
         assert_eq!(found[1].end, text.len() as u64);
-    }
-
-    #[test]
-    fn the_digest_is_of_everything_up_to_the_chunk() {
-        let (first, _) = chunks("a,r,u:1\na,r,2\na,r,3\n", 1);
-        let (longer, _) = chunks("a,r,u:1\na,r,2\na,r,4\n", 1);
-        assert_eq!(first[1].digest, longer[1].digest);
-        assert_ne!(first[2].digest, longer[2].digest);
-        let (with_bad, _) = chunks("a,r,u:1\nbad\na,r,2\n", 1);
-        assert_ne!(first[1].digest, with_bad[1].digest, "a line that is left out counts");
     }
 }

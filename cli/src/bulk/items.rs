@@ -2,12 +2,15 @@
 //!
 //! Must accept exactly what the cluster accepts, so that a checked file is not refused half-way.
 
+use std::fmt;
 use std::io::Write;
 
 use ledger_client::{Entity, NewEntity, Relationship, item_lines};
 use ledger_proto::convert::ConvertError;
 use ledger_types::limits::VALUE_BYTES_MAX;
 use ledger_types::{InvalidInput, StateKey, check_client_string};
+use serde::Deserializer as _;
+use serde::de::{MapAccess, Visitor};
 use serde_json::{Map, Value};
 
 use super::csv;
@@ -59,12 +62,37 @@ pub(super) fn relationship([resource, relation, subject]: [String; 3]) -> Result
     Ok(Item::Relationship(Relationship { resource, relation, subject }))
 }
 
+/// The members of a JSON object in their order, with the duplicates that a map would drop.
+struct Members;
+
+impl<'de> Visitor<'de> for Members {
+    type Value = Vec<(String, Value)>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a JSON object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
+        std::iter::from_fn(|| object.next_entry().transpose()).collect()
+    }
+}
+
+/// Parses a line that is one JSON object. Errors: it is not, or a field occurs twice.
+fn object(text: &str) -> Result<Map<String, Value>, Fault> {
+    let mut parser = serde_json::Deserializer::from_str(text);
+    let members = parser.deserialize_map(Members).and_then(|all| parser.end().map(|()| all));
+    let mut fields = Map::new();
+    for (name, value) in members.map_err(|error| Fault::new("line", error.to_string()))? {
+        if fields.contains_key(&name) {
+            return Err(Fault::new(name, "occurs twice"));
+        }
+        fields.insert(name, value);
+    }
+    Ok(fields)
+}
+
 pub(super) fn read_json(text: &str) -> Result<Item, Fault> {
-    let value: Value =
-        serde_json::from_str(text).map_err(|error| Fault::new("line", error.to_string()))?;
-    let Value::Object(mut fields) = value else {
-        return Err(Fault::new("line", "is not a JSON object"));
-    };
+    let mut fields = object(text)?;
     let item = if fields.contains_key("key") {
         // `list` and `export` add it to the output; it is not part of the entity.
         fields.remove("version");
@@ -75,8 +103,9 @@ pub(super) fn read_json(text: &str) -> Result<Item, Fault> {
     } else {
         return Err(Fault::new("line", "has neither key nor resource, relation and subject"));
     };
+    let kind = if matches!(item, Item::Entity(_)) { "an entity" } else { "a relationship" };
     match fields.keys().next() {
-        Some(unknown) => Err(Fault::new(unknown, "is not a field of an item")),
+        Some(unknown) => Err(Fault::new(unknown, format!("is not a field of {kind}"))),
         None => Ok(item),
     }
 }
@@ -185,6 +214,9 @@ mod tests {
             (r#"{"key":"k","value":"","expires_at":-1}"#, "expires_at"),
             (r#"{"resource":"r","subject":"s"}"#, "relation"),
             (r#"{"key":"k","value":"","vlaue":1}"#, "vlaue"),
+            (r#"{"key":"k","value":"","expires_at":9,"expires_at":0}"#, "expires_at"),
+            (r#"{"resource":"r","relation":"v","subject":"s","expires_at":9}"#, "expires_at"),
+            (r#"{"key":"k","value":""} {"key":"l","value":""}"#, "line"),
         ] {
             assert_eq!(fault(line), field, "{line}");
         }

@@ -9,13 +9,14 @@ use clap::Args;
 use ledger_client::audit::{Audit, AuditOutcome, Progress};
 use ledger_client::{BlockWatch, Client};
 use serde_json::json;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
-use crate::args::{GlobalOptions, VaultChoice};
+use crate::args::{GlobalOptions, OverwriteOption, VaultChoice};
 use crate::commands::audit_report::{Times, finding_json, obstacle_json, report_json, show};
 use crate::failure::Failure;
+use crate::files::Output;
 use crate::progress_display::ProgressDisplay;
+use crate::signals::Termination;
 use crate::{names, session, stdio};
 
 /// Shortest pause after a watch failed to open.
@@ -24,6 +25,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Args, Debug)]
+#[command(mut_arg("overwrite", |option| option.requires("report")))]
 pub(crate) struct AuditOptions {
     #[command(flatten)]
     vault: VaultChoice,
@@ -33,9 +35,11 @@ pub(crate) struct AuditOptions {
     /// On replicas other than the one replayed from, check only the newest common block.
     #[arg(long)]
     quick: bool,
-    /// File for the report, as JSON; it is overwritten.
+    /// File for the report, as JSON.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
+    #[command(flatten)]
+    overwrite: OverwriteOption,
     /// Continue with every new block until a signal arrives; print one JSON line per event.
     #[arg(long)]
     follow: bool,
@@ -46,7 +50,13 @@ pub(crate) struct AuditOptions {
 
 pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let started = names::unix_time()?.as_secs();
-    let mut end = End::new()?;
+    // Opened first, so that a long audit is not lost to a file that cannot be written.
+    let create = |path| match Output::create(path, options.overwrite.if_exists()) {
+        Ok(file) => Ok((path, file)),
+        Err(error) => Err(Failure::file(path, &error)),
+    };
+    let report_file = options.report.as_deref().map(create).transpose()?;
+    let mut end = Termination::listen()?;
     // An unreachable cluster is a result of the audit and must not end it here.
     let client = Client::unconnected(session::config(global))?;
     let vault = session::vault(&client, &options.vault).await;
@@ -69,8 +79,8 @@ pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Resul
     }
     let times = Times { started, ended: names::unix_time()?.as_secs() };
     let report = report_json(&mut audit, times);
-    if let Some(path) = &options.report {
-        std::fs::write(path, format!("{report:#}\n"))
+    if let Some((path, file)) = report_file {
+        file.finish(format!("{report:#}\n").as_bytes())
             .map_err(|error| Failure::file(path, &error))?;
     }
     match options.follow {
@@ -97,7 +107,7 @@ fn ended(audit: &Audit) -> Result<(), Failure> {
 
 /// Audits, then checks every new block and repeats the whole comparison at an interval, until a signal arrives. A step
 /// in progress is finished first, except for the first replay, which may take long.
-async fn follow(audit: &mut Audit, client: &Client, options: &AuditOptions, end: &mut End) {
+async fn follow(audit: &mut Audit, client: &Client, options: &AuditOptions, end: &mut Termination) {
     let mut reported = ReportLog::default();
     let mut watch: Option<BlockWatch> = None;
     let mut pause = PAUSE_MIN;
@@ -186,27 +196,5 @@ impl ReportLog {
         self.line(
             json!({ "event": "block", "height": height, "block_hash": hash, "verdict": outcome }),
         );
-    }
-}
-
-struct End {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl End {
-    fn new() -> Result<End, Failure> {
-        let listen = |kind| {
-            signal(kind).map_err(|error| Failure::system("cannot listen to signals", &error))
-        };
-        let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
-        Ok(End { interrupt: listen(interrupt)?, terminate: listen(terminate)? })
-    }
-
-    async fn wait(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
     }
 }

@@ -2,18 +2,16 @@
 //!
 //! Owns the names of the files, which are those of a Kubernetes secret. Must never replace a file.
 
-use std::fs::{self, File};
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use ledger_client::files::IfExists;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::json;
 
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::output;
+use crate::{files, output};
 
 /// Clients that get a certificate, each named like the role that it is for.
 const CLIENTS: [&str; 3] = ["admin", "writer", "reader"];
@@ -39,9 +37,12 @@ pub(crate) struct DevOptions {
 
 async fn dev(options: &DevOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let directory = &options.directory;
-    fs::create_dir(directory).map_err(|error| Failure::file(directory, &error))?;
+    if directory.exists() {
+        return Err(Failure::failed(format!("{} already exists", directory.display())));
+    }
     let authority = authority().map_err(|error| unusable(&error))?;
     let names = LOCAL_NAMES.map(str::to_owned).into_iter().chain(options.names.iter().cloned());
+    // First, so that an invalid name or a concurrent run stops this one before anything is written.
     issue(&directory.join("node"), names.collect(), &authority)?;
     for client in CLIENTS {
         issue(&directory.join(client), vec![client.to_owned()], &authority)?;
@@ -76,16 +77,14 @@ fn issue(
             Ok((parameters.signed_by(&key, authority)?, key))
         })
         .map_err(|error| unusable(&error))?;
-    fs::create_dir(directory).map_err(|error| Failure::file(directory, &error))?;
     for (file, content) in [
         ("tls.crt", certificate.pem()),
         ("tls.key", key.serialize_pem()),
         ("ca.crt", authority.pem()),
     ] {
         let path = directory.join(file);
-        let created = File::options().write(true).create_new(true).mode(0o600).open(&path);
-        let written = created.and_then(|mut file| file.write_all(content.as_bytes()));
-        written.map_err(|error| Failure::file(&path, &error))?;
+        files::write(&path, content.as_bytes(), IfExists::Fail)
+            .map_err(|error| Failure::file(&path, &error))?;
     }
     Ok(())
 }

@@ -5,18 +5,21 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 
-use crate::args::{GlobalOptions, VaultChoice};
+use crate::args::{GlobalOptions, OverwriteOption, VaultChoice};
 use crate::commands::get::{age, needed};
 use crate::failure::Failure;
-use crate::{output, session};
+use crate::{files, output, session};
 
 #[derive(Args, Debug)]
+#[command(mut_arg("overwrite", |option| option.requires("save_note")))]
 pub(crate) struct CheckpointOptions {
     #[command(flatten)]
     vault: VaultChoice,
     /// Save the signed checkpoint to a file, as a C2SP signed note for witnesses and other clients.
     #[arg(long, value_name = "FILE")]
     save_note: Option<PathBuf>,
+    #[command(flatten)]
+    overwrite: OverwriteOption,
 }
 
 /// Fetches a checkpoint, verifies that it contains the stored one, and stores it.
@@ -28,7 +31,8 @@ pub(crate) async fn run(
     let checked = client.extend_checkpoint(vault).await?;
     let checkpoint = &checked.checkpoint;
     if let Some(path) = &options.save_note {
-        std::fs::write(path, &checkpoint.note).map_err(|error| Failure::file(path, &error))?;
+        files::write(path, &checkpoint.note, options.overwrite.if_exists())
+            .map_err(|error| Failure::file(path, &error))?;
     }
     let bundle = client.trust_bundle().await?;
     let rule = needed(&bundle);

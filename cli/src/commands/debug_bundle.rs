@@ -2,7 +2,6 @@
 //!
 //! Contains no stored data and no secrets: settings name the files with secrets, and logs contain no values.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,17 +15,20 @@ use tar::{Builder, Header};
 
 use super::logs::{self, LevelChoice};
 use super::status;
-use crate::args::GlobalOptions;
+use crate::args::{GlobalOptions, OverwriteOption};
 use crate::failure::Failure;
+use crate::files::Output;
 use crate::health::{ClusterHealth, counted};
 use crate::survey::NodeAnswer;
 use crate::{names, output, survey};
 
 #[derive(Args, Debug)]
 pub(crate) struct DebugBundleOptions {
-    /// The file to write, such as debug.tar.gz. An existing one is replaced.
+    /// The file to write, such as debug.tar.gz.
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    #[command(flatten)]
+    overwrite: OverwriteOption,
 }
 
 /// The files of the bundle: path and content.
@@ -48,8 +50,9 @@ pub(crate) async fn run(
         progress.inc(1);
     }
     progress.finish_and_clear();
-    let bytes =
-        write(&options.file, &files).map_err(|error| Failure::file(&options.file, &error))?;
+    let out = Output::create(&options.file, options.overwrite.if_exists());
+    let bytes = out.and_then(|out| write(out, &files));
+    let bytes = bytes.map_err(|error| Failure::file(&options.file, &error))?;
     let reached = answers.iter().filter(|answer| answer.status.is_ok()).count();
     let path = options.file.display().to_string();
     let json = json!({ "file": path, "bytes": bytes, "nodes": answers.len(), "reached": reached });
@@ -93,12 +96,10 @@ async fn files_of(client: &Client, answer: &NodeAnswer) -> Files {
     files
 }
 
-/// Writes the archive, complete or not at all, and returns its size in bytes. Only the user can read it.
-fn write(path: &Path, files: &Files) -> std::io::Result<u64> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new(".")))?;
+/// Writes and commits the archive, and returns its size in bytes.
+fn write(out: Output, files: &Files) -> std::io::Result<u64> {
     let seconds = names::unix_time().map_or(0, |time| time.as_secs());
-    let mut archive = Builder::new(GzEncoder::new(&mut file, Compression::default()));
+    let mut archive = Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     for (name, content) in files {
         let mut header = Header::new_gnu();
         header.set_size(content.len() as u64);
@@ -106,8 +107,7 @@ fn write(path: &Path, files: &Files) -> std::io::Result<u64> {
         header.set_mtime(seconds);
         archive.append_data(&mut header, Path::new("ledger-debug").join(name), &content[..])?;
     }
-    archive.into_inner()?.finish()?.flush()?;
-    let bytes = file.as_file().metadata()?.len();
-    file.persist(path)?;
-    Ok(bytes)
+    let bytes = archive.into_inner()?.finish()?;
+    out.finish(&bytes)?;
+    Ok(bytes.len() as u64)
 }

@@ -142,7 +142,7 @@ fn prepare_root(options: &DemoOptions) -> Result<(PathBuf, Option<TempDir>), Fai
         return Ok((folder.path().to_owned(), Some(folder)));
     };
     let doing = || format!("use {}", path.display());
-    std::fs::create_dir_all(path).map_err(cannot(doing()))?;
+    ledger_client::files::create_directories(path).map_err(cannot(doing()))?;
     let mut entries = std::fs::read_dir(path).map_err(cannot(doing()))?;
     if entries.next().is_some() {
         let path = path.display();

@@ -1,26 +1,30 @@
 //! `export`: the content of a vault at one height, to a file or to standard output.
 
-use std::fs::{File, OpenOptions};
-use std::io::{BufWriter, Seek as _, SeekFrom, Write};
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Seek as _, SeekFrom, Write as _};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use ledger_client::files::{
+    AtomicFile, IfExists, PART_SUFFIX, create_directories, parent, with_suffix,
+};
 use ledger_client::{Client, ExportChunk};
-use ledger_types::VaultRef;
+use ledger_types::{VaultRef, printable, printable_json};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::args::{GlobalOptions, VaultChoice};
 use crate::bulk::items::{WriteFault, write_entity, write_relationship};
-use crate::bulk::{self, FileFormat, beside, csv, format_of};
+use crate::bulk::{self, FileFormat, csv, format_of};
 use crate::failure::Failure;
+use crate::files::{Output, open_stream};
 use crate::progress_display::ProgressDisplay;
 use crate::{output, session};
 
 /// How often progress is reported and saved.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-const BUFFER_BYTES: usize = 256 * 1024;
+const PROGRESS_SUFFIX: &str = ".ledger-export";
 
 /// Limits an export to one kind of items.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -38,7 +42,7 @@ pub(crate) struct ExportOptions {
     /// The file, or - for standard output. While incomplete it is named FILE.part, and FILE.ledger-export records the
     /// progress, so that the same command resumes.
     file: PathBuf,
-    /// File format [default: by extension, .csv or .jsonl; jsonl on standard output]. CSV is for relationships only.
+    /// File format [default: by extension, .csv or .jsonl; jsonl for a pipe]. CSV is for relationships only.
     #[arg(long, value_enum)]
     format: Option<FileFormat>,
     /// Export exactly this height instead of the newest.
@@ -66,11 +70,9 @@ struct Progress {
 }
 
 pub(crate) async fn run(options: &ExportOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let is_output = options.file.as_os_str() == "-";
-    let format = match is_output {
-        true => options.format.unwrap_or(FileFormat::Jsonl),
-        false => format_of(options.format, &options.file)?,
-    };
+    let failed = |error| Failure::file(&options.file, &error);
+    let stream = open_stream(&options.file).map_err(failed)?;
+    let format = format_of(options.format, &options.file, stream.is_some())?;
     if format == FileFormat::Csv && options.only == Some(ItemKind::Entities) {
         return Err(Failure::failed("CSV holds relationships only"));
     }
@@ -85,119 +87,84 @@ pub(crate) async fn run(options: &ExportOptions, global: &GlobalOptions) -> Resu
         height: options.at_height,
         ..Progress::default()
     };
-    if is_output {
-        let mut done = begun;
-        return transfer(&client, vault, format, &mut done, &mut Output::Standard).await;
-    }
-    let paths = Paths {
-        whole: options.file.clone(),
-        part: beside(&options.file, ".part"),
-        progress: beside(&options.file, ".ledger-export"),
+    let (mut target, mut done) = match stream {
+        Some(stream) => (Target::Stream(stream), begun),
+        None => resume(options, begun)?,
     };
-    let mut done = paths.resumed(begun, options.at_height)?;
-    let mut file = paths.open(&done)?;
     let began = Instant::now();
-    transfer(&client, vault, format, &mut done, &mut Output::File(&mut file, &paths)).await?;
-    paths.finish(file)?;
+    transfer(&client, vault, &options.file, &mut done, &mut target).await?;
+    target.commit(&options.file)?;
     show(global, &done, began.elapsed());
     Ok(())
 }
 
-struct Paths {
-    whole: PathBuf,
-    part: PathBuf,
-    progress: PathBuf,
+/// Locks the partial file and truncates it to its complete chunks. Returns it with the progress of an interrupted export,
+/// or with `begun`. Errors: the file exists, or a different export is running or unfinished.
+fn resume(options: &ExportOptions, begun: Progress) -> Result<(Target, Progress), Failure> {
+    let path = &options.file;
+    let opened = create_directories(parent(path)).and_then(|()| AtomicFile::resume(path));
+    let file = opened.map_err(|error| Failure::file(path, &error))?;
+    let progress = with_suffix(path, PROGRESS_SUFFIX);
+    let done = bulk::load_progress::<Progress>(&progress)?.unwrap_or_else(|| begun.clone());
+    let is_same = done.vault == begun.vault
+        && done.entities_wanted == begun.entities_wanted
+        && done.relationships_wanted == begun.relationships_wanted
+        && done.is_csv == begun.is_csv
+        && options.at_height.is_none_or(|height| done.height == Some(height));
+    if !is_same {
+        let what = "another export is unfinished; give the same, or remove the file to begin anew";
+        return Err(Failure::failed(format!("{}: {what}", progress.display())));
+    }
+    truncate(file.as_file(), done.bytes)
+        .map_err(|error| Failure::file(&with_suffix(path, PART_SUFFIX), &error))?;
+    Ok((Target::File { file, progress }, done))
 }
 
-impl Paths {
-    /// The progress of an interrupted export, or the beginning. Errors: it was a different export, or the file exists
-    /// already.
-    fn resumed(&self, begun: Progress, at_height: Option<u64>) -> Result<Progress, Failure> {
-        if self.whole.exists() {
-            return Err(Failure::failed(format!("{} is there already", self.whole.display())));
-        }
-        let Some(found) = bulk::load_progress::<Progress>(&self.progress)? else {
-            return Ok(begun);
-        };
-        let is_same = found.vault == begun.vault
-            && found.entities_wanted == begun.entities_wanted
-            && found.relationships_wanted == begun.relationships_wanted
-            && found.is_csv == begun.is_csv
-            && at_height.is_none_or(|height| found.height == Some(height));
-        if is_same {
-            return Ok(found);
-        }
-        let what = "another export is unfinished; give the same, or remove the file to begin anew";
-        Err(Failure::failed(format!("{}: {what}", self.progress.display())))
+fn truncate(mut file: &File, bytes: u64) -> io::Result<()> {
+    if file.metadata()?.len() < bytes {
+        return Err(io::Error::other("it is shorter than what was exported"));
     }
-
-    /// The partial file, truncated to its complete chunks.
-    fn open(&self, done: &Progress) -> Result<BufWriter<File>, Failure> {
-        let opened = || -> std::io::Result<File> {
-            let mut file =
-                OpenOptions::new().create(true).truncate(false).write(true).open(&self.part)?;
-            if file.metadata()?.len() < done.bytes {
-                return Err(std::io::Error::other("it is shorter than what was exported"));
-            }
-            file.set_len(done.bytes)?;
-            file.seek(SeekFrom::End(0))?;
-            Ok(file)
-        };
-        let file = opened().map_err(|error| Failure::file(&self.part, &error))?;
-        Ok(BufWriter::with_capacity(BUFFER_BYTES, file))
-    }
-
-    fn finish(&self, file: BufWriter<File>) -> Result<(), Failure> {
-        let finished = || -> std::io::Result<()> {
-            file.into_inner()?.sync_all()?;
-            std::fs::rename(&self.part, &self.whole)
-        };
-        finished().map_err(|error| Failure::file(&self.whole, &error))?;
-        if self.progress.exists() {
-            bulk::remove_progress(&self.progress)?;
-        }
-        Ok(())
-    }
+    file.set_len(bytes)?;
+    file.seek(SeekFrom::End(0)).map(drop)
 }
 
 /// Where an export writes.
-enum Output<'a> {
-    /// To standard output, which cannot be resumed.
-    Standard,
-    /// To a file, which can.
-    File(&'a mut BufWriter<File>, &'a Paths),
+enum Target {
+    /// A stream, which cannot be resumed.
+    Stream(File),
+    /// A file, and the path of its progress file.
+    File { file: AtomicFile, progress: PathBuf },
 }
 
-impl Output<'_> {
-    /// What an error names.
-    fn place(&self) -> String {
+impl Target {
+    /// Appends complete lines. Control characters are escaped for a terminal.
+    fn write(&mut self, lines: &[u8]) -> io::Result<()> {
         match self {
-            Output::Standard => "standard output".to_owned(),
-            Output::File(_, paths) => paths.part.display().to_string(),
+            Target::Stream(stream) if stream.is_terminal() => String::from_utf8_lossy(lines)
+                .lines()
+                .try_for_each(|line| writeln!(stream, "{}", printable(&printable_json(line)))),
+            Target::Stream(stream) => stream.write_all(lines),
+            Target::File { file, .. } => file.write_all(lines),
         }
     }
 
     /// Makes the newest chunks durable and saves the progress.
-    fn keep(&mut self, done: &mut Progress) -> Result<(), Failure> {
-        let Output::File(file, paths) = self else { return Ok(()) };
-        let kept = |file: &mut BufWriter<File>| -> std::io::Result<u64> {
-            file.flush()?;
-            file.get_ref().sync_data()?;
-            file.stream_position()
-        };
-        done.bytes = kept(file).map_err(|error| Failure::file(&paths.part, &error))?;
-        bulk::save_progress(&paths.progress, done)
+    fn keep(&self, done: &mut Progress) -> io::Result<()> {
+        let Target::File { file, progress } = self else { return Ok(()) };
+        file.as_file().sync_data()?;
+        done.bytes = file.as_file().stream_position()?;
+        bulk::save_progress(progress, done, IfExists::Replace)
     }
 
-    /// Appends complete lines.
-    fn write(&mut self, lines: &[u8]) -> Result<(), Failure> {
+    fn commit(self, path: &Path) -> Result<(), Failure> {
+        let failed = |error| Failure::file(path, &error);
         match self {
-            Output::Standard => output::data(lines),
-            Output::File(file, paths) => {
-                file.write_all(lines).map_err(|error| Failure::file(&paths.part, &error))?;
+            Target::Stream(stream) => Output::Stream(stream).commit().map_err(failed),
+            Target::File { file, progress } => {
+                file.commit().map_err(failed)?;
+                bulk::remove_progress(&progress)
             }
         }
-        Ok(())
     }
 }
 
@@ -215,10 +182,12 @@ fn lines(format: FileFormat, chunk: &ExportChunk) -> Result<Vec<u8>, WriteFault>
 async fn transfer(
     client: &Client,
     vault: VaultRef,
-    format: FileFormat,
+    path: &Path,
     done: &mut Progress,
-    out: &mut Output<'_>,
+    out: &mut Target,
 ) -> Result<(), Failure> {
+    let failed = |error| Failure::file(path, &error);
+    let format = if done.is_csv { FileFormat::Csv } else { FileFormat::Jsonl };
     let options = ledger_client::ExportOptions {
         at_height: done.height,
         entities: done.entities_wanted,
@@ -228,17 +197,17 @@ async fn transfer(
     };
     let mut export = client.export(vault, options);
     if format == FileFormat::Csv && done.cursor.is_none() {
-        out.write(csv::heading_line().as_bytes())?;
+        out.write(csv::heading_line().as_bytes()).map_err(failed)?;
     }
     let display = match out {
-        Output::Standard => ProgressDisplay::lines(),
-        Output::File(..) => ProgressDisplay::without_end("exporting"),
+        Target::Stream(_) => ProgressDisplay::lines(),
+        Target::File { .. } => ProgressDisplay::without_end("exporting"),
     };
     let mut last_reported: Option<Instant> = None;
     while let Some(chunk) = export.next().await? {
-        let refused = |fault: WriteFault| Failure::failed(format!("{}: {fault}", out.place()));
+        let refused = |fault: WriteFault| Failure::failed(format!("{}: {fault}", path.display()));
         let lines = lines(format, &chunk).map_err(refused)?;
-        out.write(&lines)?;
+        out.write(&lines).map_err(failed)?;
         done.height = Some(chunk.height);
         done.entities += chunk.entities.len() as u64;
         done.relationships += chunk.relationships.len() as u64;
@@ -246,7 +215,7 @@ async fn transfer(
         // Save the first chunk at once: it has the height that a resumed export must use.
         let is_due = last_reported.is_none_or(|reported| reported.elapsed() >= PROGRESS_INTERVAL);
         if chunk.cursor.is_some() && is_due {
-            out.keep(done)?;
+            out.keep(done).map_err(failed)?;
             report(&display, done, chunk.height);
             last_reported = Some(Instant::now());
         }

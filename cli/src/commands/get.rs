@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
+use ledger_client::files::IfExists;
 use ledger_client::{
     Client, ListOptions, ProvedValues, Relationship, RelationshipFilter, SavedProof,
     VerifiedOptions, VerifiedValues,
@@ -16,7 +17,7 @@ use crate::args::{GlobalOptions, RelationshipParts, VaultChoice};
 use crate::commands::put::given;
 use crate::failure::Failure;
 use crate::output::Format;
-use crate::{names, output, session, stdio};
+use crate::{files, names, output, session, stdio};
 
 #[derive(Args, Debug)]
 pub(crate) struct GetOptions {
@@ -31,7 +32,7 @@ pub(crate) struct GetOptions {
     #[arg(long = "key", short = 'k')]
     keys: Vec<String>,
     /// Include every write acknowledged before this read.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "at_height")]
     linearizable: bool,
     /// Trust the answering node; verify nothing.
     #[arg(long, conflicts_with_all = ["save_proof", "min_height"])]
@@ -73,7 +74,7 @@ pub(crate) async fn run(options: &GetOptions, global: &GlobalOptions) -> Result<
 
 pub(crate) fn save(proof: &SavedProof, path: &Path) -> Result<(), Failure> {
     let bytes = proof.encode();
-    std::fs::write(path, &bytes).map_err(|error| Failure::file(path, &error))?;
+    files::write(path, &bytes, IfExists::Fail).map_err(|error| Failure::file(path, &error))?;
     let (length, path) = (bytes.len(), path.display());
     stdio::complain(format_args!("proof of {length} bytes saved in {path}"));
     Ok(())

@@ -26,12 +26,12 @@ pub(crate) struct HistoryOptions {
     #[command(flatten)]
     vault: VaultChoice,
     /// Relationship, resource#relation@subject.
-    #[arg(value_parser = names::relationship, conflicts_with_all = ["key", "resource"])]
+    #[arg(value_parser = names::relationship, conflicts_with_all = ["key", "resource", "relation", "subject"])]
     relationship: Option<Relationship>,
     #[command(flatten)]
     parts: RelationshipParts,
     /// Entity.
-    #[arg(long, short = 'k', conflicts_with = "resource")]
+    #[arg(long, short = 'k', conflicts_with_all = ["resource", "relation", "subject"])]
     key: Option<String>,
     /// Most versions to show, newest first.
     #[arg(long, default_value_t = 100)]

@@ -2,45 +2,50 @@
 //! resumed.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{BufWriter, Write as _};
+use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
+use std::io::{self, BufWriter, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ledger_client::{Import, VaultSnapshotFault, VaultSnapshotManifest};
-use ledger_types::{Digest, VaultRef};
+use ledger_client::files::{IfExists, with_suffix};
+use ledger_client::{Client, Import, VaultSnapshotFault, VaultSnapshotManifest};
+use ledger_types::VaultRef;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::args::{GlobalOptions, VaultChoice};
-use crate::bulk::chunks::{BadLine, Chunk, Chunks};
-use crate::bulk::{self, FileFormat, beside, format_of};
+use crate::bulk::chunks::{BadLine, Chunks};
+use crate::bulk::{self, FileFormat, format_of};
 use crate::failure::Failure;
+use crate::files::{Input, Output, Replay};
 use crate::progress_display::ProgressDisplay;
 use crate::{output, session, stdio};
 
 /// Most invalid lines to show; the rest are counted.
 const SHOWN_MAX: u64 = 100;
-/// How often progress is reported and saved.
+/// How often progress is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const CHUNK_ITEMS_MAX: i64 = 10_000;
+/// Hexadecimal digits of the input's SHA-256 in the name of an import.
+const NAME_DIGEST_LEN: usize = 16;
 
 #[derive(Args, Debug)]
 pub(crate) struct ImportOptions {
     #[command(flatten)]
     vault: VaultChoice,
     /// The file. FILE.ledger-import next to it records the progress, so that the same command resumes. If there is a
-    /// FILE.manifest, as with a vault snapshot, the file must match it.
+    /// FILE.manifest, as with a vault snapshot, the file must match it. A pipe is first copied to a
+    /// temporary file, and resumes only with --name.
     file: PathBuf,
-    /// File format [default: by extension, .csv or .jsonl].
+    /// File format [default: by extension, .csv or .jsonl; jsonl for a pipe].
     #[arg(long, value_enum)]
     format: Option<FileFormat>,
     /// Only check the file; no cluster needed.
     #[arg(long)]
     dry_run: bool,
-    /// Import the valid lines and write the others to FILE.bad; without this, a file with invalid lines is not
-    /// imported.
+    /// Import the valid lines and write the others to FILE.bad, or list them for a pipe; without this, a file with
+    /// invalid lines is not imported.
     #[arg(long)]
     skip_bad: bool,
     /// Items per transaction.
@@ -50,22 +55,29 @@ pub(crate) struct ImportOptions {
         value_parser = clap::value_parser!(u32).range(1..=CHUNK_ITEMS_MAX)
     )]
     chunk_items: u32,
-    /// Name of the import, under which the cluster deduplicates its transactions [default: random]. With the name and
-    /// chunk size of an earlier run, another machine can resume it.
+    /// Name of the import, under which the cluster deduplicates its transactions [default: random]. With the name,
+    /// content and chunk size of an earlier run, another machine can resume it.
     #[arg(long)]
     name: Option<String>,
 }
 
+/// The progress file. It identifies an unfinished import; the cluster knows how many of its chunks are durable.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Progress {
     vault: String,
     name: String,
     chunk_items: u32,
-    skip_bad: bool,
-    /// Chunks that were durable when this was written. The cluster may have more.
-    chunks: u64,
-    /// Digest of the file up to the end of these chunks.
-    digest: String,
+    /// SHA-256 of the whole input.
+    sha256: String,
+}
+
+/// The input of an import.
+struct Source<'a> {
+    options: &'a ImportOptions,
+    input: Replay,
+    format: FileFormat,
+    /// A stream has no manifest, progress file or file of bad lines beside it.
+    is_stream: bool,
 }
 
 /// Result of checking the whole file.
@@ -75,117 +87,164 @@ struct FileSummary {
     entities: u64,
     relationships: u64,
     bad_lines: u64,
-    bytes: u64,
+}
+
+impl FileSummary {
+    fn items(self) -> u64 {
+        self.entities + self.relationships
+    }
+}
+
+/// What one run did.
+struct Imported {
+    vault: VaultRef,
+    /// Height of the last block of the import.
+    height: u64,
+    /// Items made durable by this run.
+    items_sent: u64,
+    /// Items that an earlier run of the same import had made durable.
+    items_skipped: u64,
+    time: Duration,
 }
 
 pub(crate) async fn run(options: &ImportOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let format = format_of(options.format, &options.file)?;
-    check_manifest(&options.file)?;
-    let found = check(options, format)?;
-    if found.bad_lines > 0 && (options.dry_run || !options.skip_bad) {
+    let source = Source::open(options)?;
+    let found = source.check()?;
+    if found.bad_lines > 0 && (!options.skip_bad || found.items() == 0) {
         let what = format!("{} has {} bad lines", options.file.display(), found.bad_lines);
-        let advice = match options.dry_run {
-            true => "",
-            false => "; nothing was imported (--skip-bad imports the good ones)",
+        let advice = match found.items() {
+            0 => " and no valid one",
+            _ => " (--skip-bad imports the good ones)",
         };
-        return Err(Failure::failed(format!("{what}{advice}")));
+        return Err(Failure::failed(format!("{what}{advice}; nothing was imported")));
     }
     if options.dry_run {
-        show(global, None, found, Duration::ZERO, 0);
+        show(global, found, None);
         return Ok(());
     }
     let (client, vault) = session::open_to_change(global, &options.vault).await?;
-    let path = beside(&options.file, ".ledger-import");
-    let resumed = resumed(&path, options, vault)?;
-    let name = match &resumed {
-        Some(progress) => progress.name.clone(),
-        None => options.name.clone().unwrap_or_else(|| {
-            client.guarded_name(&format!("import-{:032x}", rand::random::<u128>()))
-        }),
-    };
-    let mut kept = resumed.unwrap_or_else(|| Progress {
-        vault: vault.to_string(),
-        name: name.clone(),
-        chunk_items: options.chunk_items,
-        skip_bad: options.skip_bad,
-        chunks: 0,
-        digest: Digest::ZERO.to_string(),
-    });
-    bulk::save_progress(&path, &kept)?;
-    let import = client.import(vault, &name).await?;
-    let began = Instant::now();
-    let transfer = Transfer {
-        import,
-        known: kept.clone(),
-        sent: VecDeque::new(),
-        items: 0,
-        passed_over: 0,
-        found,
-        began,
-        display: ProgressDisplay::with_end(found.entities + found.relationships, "importing"),
-    };
-    let (height, sent) = transfer.run(options, format, (&path, &mut kept)).await?;
-    bulk::remove_progress(&path)?;
-    show(global, Some((vault, height, sent)), found, began.elapsed(), kept.chunks);
+    let (name, progress_file) = source.begin(&client, vault)?;
+    let imported = transfer(client.import(vault, &name).await?, vault, &source, found).await?;
+    progress_file.as_deref().map(bulk::remove_progress).transpose()?;
+    show(global, found, Some(imported));
     Ok(())
 }
 
+impl Source<'_> {
+    /// Records the input. Errors: it cannot be read, or does not match the manifest beside it.
+    fn open(options: &ImportOptions) -> Result<Source<'_>, Failure> {
+        let path = &options.file;
+        let input = Input::open(path).map_err(|error| Failure::file(path, &error))?;
+        let is_stream = input.is_stream();
+        let format = format_of(options.format, path, is_stream)?;
+        let input = input.record().map_err(|error| Failure::file(path, &error))?;
+        if !is_stream {
+            check_manifest(path, &input)?;
+        }
+        Ok(Source { options, input, format, is_stream })
+    }
+
+    fn chunks(&self) -> Chunks<impl Read + use<>> {
+        let items_max = usize::try_from(self.options.chunk_items).expect("at most 10,000");
+        Chunks::new(self.input.pass(), self.format, items_max)
+    }
+
+    /// Checks the whole input, and shows invalid lines or saves them.
+    fn check(&self) -> Result<FileSummary, Failure> {
+        let options = self.options;
+        let failed = |error: io::Error| Failure::file(&options.file, &error);
+        let display = ProgressDisplay::with_end(self.input.measure().bytes(), "checking the file");
+        let skips = options.skip_bad && !options.dry_run;
+        // Lines that are skipped and cannot be saved must all be shown.
+        let shown_max = if skips && self.is_stream { u64::MAX } else { SHOWN_MAX };
+        let bad_path = with_suffix(&options.file, ".bad");
+        let (mut found, mut rejected, mut bad_lines) = (FileSummary::default(), None, 0);
+        let mut take = |bad: BadLine| {
+            bad_lines += 1;
+            if bad_lines <= shown_max {
+                let BadLine { line, fault, .. } = &bad;
+                let place = format!("{}:{line}", options.file.display());
+                display.complain(&format!("{place}: {}: {}", fault.field, fault.problem));
+            }
+            if skips && !self.is_stream {
+                let named = |error| io::Error::other(format!("{}: {error}", bad_path.display()));
+                keep(&mut rejected, &bad_path, &bad).map_err(named)?;
+            }
+            Ok(())
+        };
+        let mut chunks = self.chunks();
+        while let Some(chunk) = chunks.next(&mut take).map_err(failed)? {
+            found.chunks = chunk.number;
+            found.entities += chunk.items.entities.len() as u64;
+            found.relationships += chunk.items.relationships.len() as u64;
+            display.reach(chunk.end, || format!("{} items checked", found.items()));
+        }
+        drop(display);
+        if let Some(rejected) = rejected {
+            let committed = rejected.into_inner().map_err(io::Error::from).and_then(Output::commit);
+            committed.map_err(|error| Failure::file(&bad_path, &error))?;
+        }
+        if bad_lines > shown_max {
+            stdio::complain(format_args!("and {} more bad lines", bad_lines - shown_max));
+        }
+        Ok(FileSummary { bad_lines, ..found })
+    }
+
+    /// Starts or resumes the import. Returns its name in the cluster, and its progress file if it has one.
+    fn begin(
+        &self,
+        client: &Client,
+        vault: VaultRef,
+    ) -> Result<(String, Option<PathBuf>), Failure> {
+        let ImportOptions { file, chunk_items, name, .. } = self.options;
+        let sha256 = self.input.measure().sha256();
+        // The cluster skips chunks by their number, so a name must never stand for different chunks.
+        let name = match name {
+            Some(name) => format!("{}-{chunk_items}-{name}", &sha256[..NAME_DIGEST_LEN]),
+            None => client.guarded_name(&format!("import-{:032x}", rand::random::<u128>())),
+        };
+        if self.is_stream {
+            return Ok((name, None));
+        }
+        let path = with_suffix(file, ".ledger-import");
+        let new = Progress { vault: vault.to_string(), name, chunk_items: *chunk_items, sha256 };
+        if let Some(unfinished) = bulk::load_progress::<Progress>(&path)? {
+            check_same_import(&unfinished, &new, self.options).map_err(|problem| {
+                let advice = "or remove this file to begin anew";
+                Failure::failed(format!("{}: {problem}, {advice}", path.display()))
+            })?;
+            return Ok((unfinished.name, Some(path)));
+        }
+        match bulk::save_progress(&path, &new, IfExists::Fail) {
+            Ok(()) => Ok((new.name, Some(path))),
+            Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem) => {
+                let effect = "only --name can resume this import";
+                stdio::complain(format_args!("warning: {}: {error}; {effect}", path.display()));
+                Ok((new.name, None))
+            }
+            Err(error) => Err(Failure::file(&path, &error)),
+        }
+    }
+}
+
 /// Checks a snapshot file against the manifest next to it; other files have none.
-fn check_manifest(file: &Path) -> Result<(), Failure> {
+fn check_manifest(file: &Path, input: &Replay) -> Result<(), Failure> {
     let manifest = VaultSnapshotManifest::beside(file);
-    let checked = manifest.and_then(|manifest| manifest.map_or(Ok(()), |one| one.check(file)));
+    let checked =
+        manifest.and_then(|found| found.map_or(Ok(()), |one| one.compare(input.measure())));
     checked.map_err(|fault| match fault {
         VaultSnapshotFault::File(error) => Failure::file(file, &error),
         fault => Failure::refused(format!("{}: {fault}", file.display())),
     })
 }
 
-/// Checks the whole file and shows invalid lines.
-fn check(options: &ImportOptions, format: FileFormat) -> Result<FileSummary, Failure> {
-    let failed = |error: std::io::Error| Failure::file(&options.file, &error);
-    let mut found = FileSummary::default();
-    let bytes = std::fs::metadata(&options.file).map_err(failed)?.len();
-    let display = ProgressDisplay::with_end(bytes, "checking the file");
-    let mut rejected = None;
-    let mut bad_lines = 0;
-    let mut take = |bad: BadLine| {
-        bad_lines += 1;
-        if bad_lines <= SHOWN_MAX {
-            let BadLine { line, fault, .. } = &bad;
-            let place = format!("{}:{line}", options.file.display());
-            display.complain(&format!("{place}: {}: {}", fault.field, fault.problem));
-        }
-        if options.skip_bad && !options.dry_run {
-            keep(&mut rejected, &beside(&options.file, ".bad"), &bad)?;
-        }
-        Ok(())
+/// Copies an invalid line unchanged to the file of skipped lines. That file is derived from the input, and a resumed
+/// import writes it again.
+fn keep(file: &mut Option<BufWriter<Output>>, path: &Path, bad: &BadLine) -> io::Result<()> {
+    let file = match file {
+        Some(file) => file,
+        None => file.insert(BufWriter::new(Output::create(path, IfExists::Replace)?)),
     };
-    let mut chunks = Chunks::open(&options.file, format, chunk_items(options)).map_err(failed)?;
-    while let Some(chunk) = chunks.next(&mut take).map_err(failed)? {
-        found.chunks = chunk.number;
-        found.entities += chunk.items.entities.len() as u64;
-        found.relationships += chunk.items.relationships.len() as u64;
-        found.bytes = chunk.end;
-        let items = found.entities + found.relationships;
-        display.reach(chunk.end, || format!("{items} items checked"));
-    }
-    found.bad_lines = bad_lines;
-    drop(display);
-    if let Some(mut rejected) = rejected {
-        rejected.flush().map_err(failed)?;
-    }
-    if bad_lines > SHOWN_MAX {
-        stdio::complain(format_args!("and {} more bad lines", bad_lines - SHOWN_MAX));
-    }
-    Ok(found)
-}
-
-/// Copies an invalid line unchanged to the file of skipped lines.
-fn keep(file: &mut Option<BufWriter<File>>, path: &Path, bad: &BadLine) -> std::io::Result<()> {
-    if file.is_none() {
-        *file = Some(BufWriter::new(File::create(path)?));
-    }
-    let Some(file) = file else { return Ok(()) };
     if let Some(heading) = &bad.heading {
         file.write_all(heading)?;
         file.write_all(b"\n")?;
@@ -194,120 +253,80 @@ fn keep(file: &mut Option<BufWriter<File>>, path: &Path, bad: &BadLine) -> std::
     file.write_all(b"\n")
 }
 
-fn chunk_items(options: &ImportOptions) -> usize {
-    usize::try_from(options.chunk_items).expect("at most 10,000")
-}
-
-/// The progress of an interrupted import. Errors: it was a different import.
-fn resumed(
-    path: &Path,
+/// Errors: the unfinished import had another target, chunk size, name or content.
+fn check_same_import(
+    unfinished: &Progress,
+    new: &Progress,
     options: &ImportOptions,
+) -> Result<(), String> {
+    let Progress { vault, name, chunk_items, sha256 } = unfinished;
+    let is_same_command = (vault, chunk_items) == (&new.vault, &new.chunk_items);
+    if is_same_command && *sha256 != new.sha256 {
+        let file = options.file.display();
+        return Err(format!("{file} is not the file of which a part was imported; restore it"));
+    }
+    if is_same_command && (options.name.is_none() || *name == new.name) {
+        return Ok(());
+    }
+    Err(format!(
+        "an import into vault {vault} with --chunk-items {chunk_items} is unfinished; give the same options"
+    ))
+}
+
+/// Sends the chunks that the cluster lacks, and waits until all are durable.
+async fn transfer(
+    mut import: Import,
     vault: VaultRef,
-) -> Result<Option<Progress>, Failure> {
-    let Some(progress) = bulk::load_progress::<Progress>(path)? else { return Ok(None) };
-    let is_same = progress.vault == vault.to_string()
-        && progress.chunk_items == options.chunk_items
-        && progress.skip_bad == options.skip_bad
-        && options.name.as_ref().is_none_or(|name| *name == progress.name);
-    if is_same {
-        return Ok(Some(progress));
-    }
-    Err(Failure::failed(format!(
-        "{}: an import into vault {} with --chunk-items {}{} is unfinished; give the same, or remove the file \
-         to begin anew",
-        path.display(),
-        progress.vault,
-        progress.chunk_items,
-        if progress.skip_bad { " --skip-bad" } else { "" },
-    )))
-}
-
-struct Transfer {
-    import: Import,
-    /// The saved progress at its start.
-    known: Progress,
-    /// Chunks in flight: number, digest and items.
-    sent: VecDeque<(u64, Digest, u64)>,
-    /// Items made durable by this run.
-    items: u64,
-    /// Items that were durable before it.
-    passed_over: u64,
+    source: &Source<'_>,
     found: FileSummary,
-    began: Instant,
-    display: ProgressDisplay,
-}
-
-impl Transfer {
-    /// Sends what the cluster lacks. Returns the height of the last block and the number of items sent.
-    async fn run(
-        mut self,
-        options: &ImportOptions,
-        format: FileFormat,
-        (path, kept): (&Path, &mut Progress),
-    ) -> Result<(u64, u64), Failure> {
-        let failed = |error: std::io::Error| Failure::file(&options.file, &error);
-        let first = self.import.next_number();
-        if first > 1 {
-            self.display.complain(&format!("{} chunks are there already", first - 1));
-        }
-        if first > self.found.chunks + 1 {
-            let problem = "the cluster has more chunks of this import than the file";
-            return Err(Failure::failed(format!("{}: {problem}", options.file.display())));
-        }
-        let mut chunks =
-            Chunks::open(&options.file, format, chunk_items(options)).map_err(failed)?;
-        let mut last_reported = Instant::now();
-        // Invalid lines were reported when the file was checked.
-        while let Some(chunk) = chunks.next(&mut |_| Ok(())).map_err(failed)? {
-            self.check(&chunk, options)?;
-            let (number, digest, count) = (chunk.number, chunk.digest, chunk.len());
-            if number < first {
-                self.passed_over += count;
-                continue;
-            }
-            self.import.send(chunk.items).await?;
-            self.sent.push_back((number, digest, count));
-            self.count(kept);
-            if last_reported.elapsed() >= PROGRESS_INTERVAL {
-                bulk::save_progress(path, kept)?;
-                self.report();
-                last_reported = Instant::now();
-            }
-        }
-        self.import.finish().await?;
-        self.count(kept);
-        self.report();
-        Ok((self.import.height(), self.items))
+) -> Result<Imported, Failure> {
+    let (path, began, first) = (&source.options.file, Instant::now(), import.next_number());
+    let display = ProgressDisplay::with_end(found.items(), "importing");
+    if first > 1 {
+        display.complain(&format!("{} chunks are there already", first - 1));
     }
-
-    /// Errors: the beginning of the file differs from what was imported.
-    fn check(&self, chunk: &Chunk, options: &ImportOptions) -> Result<(), Failure> {
-        if chunk.number != self.known.chunks || chunk.digest.to_string() == self.known.digest {
-            return Ok(());
-        }
-        let problem = "is not the file of which a part was imported before";
-        Err(Failure::failed(format!("{} {problem}", options.file.display())))
+    if first > found.chunks + 1 {
+        let problem = "the cluster has more chunks of this import than the file";
+        return Err(Failure::failed(format!("{}: {problem}", path.display())));
     }
-
-    fn count(&mut self, kept: &mut Progress) {
-        let durable = self.import.durable();
-        while let Some((number, digest, count)) = self.sent.front().copied() {
-            if number > durable {
-                return;
-            }
-            self.sent.pop_front();
-            self.items += count;
-            (kept.chunks, kept.digest) = (number, digest.to_string());
+    let report = |skipped: u64, durable: u64| {
+        let (done, all) = (skipped + durable, found.items());
+        let per_second = rate(durable, began.elapsed());
+        display.tell(done, &format!("{done} of {all} items are durable, {per_second} items/s"));
+    };
+    let (mut items_skipped, mut items_sent, mut last_reported) = (0, 0, began);
+    // Number and item count of the chunks that are not durable yet.
+    let mut in_flight: VecDeque<(u64, u64)> = VecDeque::new();
+    let mut chunks = source.chunks();
+    let interrupted = |error| {
+        Failure::failed(format!("{}: {error}; a part may have been imported", path.display()))
+    };
+    // Invalid lines were reported when the file was checked.
+    while let Some(chunk) = chunks.next(&mut |_| Ok(())).map_err(interrupted)? {
+        if chunk.number < first {
+            items_skipped += chunk.len();
+            continue;
+        }
+        items_sent += chunk.len();
+        in_flight.push_back((chunk.number, chunk.len()));
+        import.send(chunk.items).await?;
+        in_flight.retain(|(number, _)| *number > import.durable());
+        if last_reported.elapsed() >= PROGRESS_INTERVAL {
+            let pending: u64 = in_flight.iter().map(|(_, count)| count).sum();
+            report(items_skipped, items_sent - pending);
+            last_reported = Instant::now();
         }
     }
-
-    fn report(&self) {
-        let all = self.found.entities + self.found.relationships;
-        let done = self.passed_over + self.items;
-        let per_second = rate(self.items, self.began.elapsed());
-        let text = format!("{done} of {all} items are durable, {per_second} items/s");
-        self.display.tell(done, &text);
-    }
+    import.finish().await?;
+    assert_eq!(items_skipped + items_sent, found.items(), "both passes read the same bytes");
+    report(items_skipped, items_sent);
+    Ok(Imported {
+        vault,
+        height: import.height(),
+        items_sent,
+        items_skipped,
+        time: began.elapsed(),
+    })
 }
 
 fn rate(items: u64, time: Duration) -> u64 {
@@ -315,34 +334,34 @@ fn rate(items: u64, time: Duration) -> u64 {
     u64::try_from(u128::from(items) * 1_000_000 / micros).unwrap_or(u64::MAX)
 }
 
-fn show(
-    global: &GlobalOptions,
-    imported: Option<(VaultRef, u64, u64)>,
-    found: FileSummary,
-    time: Duration,
-    chunks: u64,
-) {
-    let FileSummary { entities, relationships, bad_lines, .. } = found;
+fn show(global: &GlobalOptions, found: FileSummary, imported: Option<Imported>) {
+    let FileSummary { chunks, entities, relationships, bad_lines } = found;
     let mut json = json!({
         "entities": entities, "relationships": relationships, "bad_lines": bad_lines,
+        "dry_run": imported.is_none(),
     });
     let mut facts = vec![
         ("entities", entities.to_string()),
         ("relationships", relationships.to_string()),
         ("bad lines", bad_lines.to_string()),
     ];
-    if let Some((vault, height, sent)) = imported {
-        let seconds = format!("{:.1}", time.as_secs_f64());
-        let per_second = rate(sent, time);
-        json["vault"] = json!(vault.to_string());
-        json["chunks"] = json!(chunks);
-        json["height"] = json!(height);
-        json["items_sent"] = json!(sent);
-        json["items_per_second"] = json!(per_second);
-        json["seconds"] = json!(time.as_secs_f64());
-        facts.push(("vault", vault.to_string()));
-        facts.push(("height", height.to_string()));
-        facts.push(("sent", format!("{sent} items in {seconds} s, {per_second} items/s")));
+    let Some(Imported { vault, height, items_sent, items_skipped, time }) = imported else {
+        facts.push(("sent", "nothing: this is a dry run".to_owned()));
+        return output::facts(global.format(), &facts, &json);
+    };
+    let (seconds, per_second) = (time.as_secs_f64(), rate(items_sent, time));
+    json["vault"] = json!(vault.to_string());
+    json["chunks"] = json!(chunks);
+    json["height"] = json!(height);
+    json["items_sent"] = json!(items_sent);
+    json["items_skipped"] = json!(items_skipped);
+    json["items_per_second"] = json!(per_second);
+    json["seconds"] = json!(seconds);
+    facts.push(("vault", vault.to_string()));
+    facts.push(("height", height.to_string()));
+    facts.push(("sent", format!("{items_sent} items in {seconds:.1} s, {per_second} items/s")));
+    if items_skipped > 0 {
+        facts.push(("skipped", format!("{items_skipped} items that an earlier run imported")));
     }
     output::facts(global.format(), &facts, &json);
 }

@@ -95,7 +95,7 @@ struct ListPages {
     #[arg(long, value_name = "HEIGHT")]
     at_height: Option<u64>,
     /// Include every write acknowledged before this read.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "at_height")]
     linearizable: bool,
     /// Trust the answering node, instead of verifying that the list is correct and complete.
     #[arg(long)]

@@ -5,19 +5,39 @@ use std::time::Duration;
 
 use clap::Args;
 use ledger_client::{Relationship, WriteAck};
+use ledger_types::limits::VALUE_BYTES_MAX;
 use ledger_types::{Condition, Operation, Outcome, VaultRef};
 use serde_json::json;
 
 use crate::args::{GlobalOptions, RelationshipParts, VaultChoice};
 use crate::failure::Failure;
-use crate::{names, output, session};
+use crate::{files, names, output, session};
+
+/// The options that describe an entity. Relationships have no value, expiry or condition.
+const ENTITY_OPTIONS: [&str; 10] = [
+    "key",
+    "value",
+    "value_hex",
+    "value_file",
+    "ttl",
+    "expires_at",
+    "if_absent",
+    "if_present",
+    "if_version",
+    "if_value",
+];
 
 #[derive(Args, Debug)]
+#[command(mut_args(|option| match option.get_id().as_str() {
+    "relationships" | "resource" | "relation" | "subject" => option.conflicts_with_all(ENTITY_OPTIONS),
+    _ => option,
+}))]
 pub(crate) struct PutOptions {
     #[command(flatten)]
     vault: VaultChoice,
-    /// Relationships to create, resource#relation@subject; all in one transaction.
-    #[arg(value_parser = names::relationship, conflicts_with = "key")]
+    /// Relationships to create, resource#relation@subject; all in one transaction. They cannot expire or have a
+    /// condition.
+    #[arg(value_parser = names::relationship)]
     relationships: Vec<Relationship>,
     #[command(flatten)]
     parts: RelationshipParts,
@@ -37,7 +57,7 @@ pub(crate) struct PutOptions {
     #[arg(long, requires = "key", value_parser = names::duration, conflicts_with = "expires_at")]
     ttl: Option<Duration>,
     /// The entity counts as absent from this time on, Unix seconds.
-    #[arg(long, requires = "key")]
+    #[arg(long, requires = "key", value_parser = clap::value_parser!(u64).range(1..))]
     expires_at: Option<u64>,
     #[command(flatten)]
     condition: ConditionOptions,
@@ -131,7 +151,9 @@ fn value(options: &PutOptions) -> Result<Vec<u8>, Failure> {
         (_, Some(digits), _) => {
             hex::decode(digits).map_err(|error| Failure::failed(format!("--value-hex: {error}")))
         }
-        (_, _, Some(path)) => std::fs::read(path).map_err(|error| Failure::file(path, &error)),
+        (_, _, Some(path)) => {
+            files::read(path, VALUE_BYTES_MAX as u64).map_err(|error| Failure::file(path, &error))
+        }
         (None, None, None) => {
             Err(Failure::failed("--key needs --value, --value-hex or --value-file"))
         }

@@ -11,12 +11,12 @@ mod selection;
 mod whole;
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use ledger_client::{Client, ClientConfig, PINNED_BUNDLE_FILE, TrustSource, read_bundle};
-use ledger_proof::TrustBundle;
+use ledger_client::{Client, ClientConfig, PINNED_BUNDLE_FILE, TrustSource};
 use ledger_types::VaultRef;
 use serde_json::json;
 use tempfile::TempDir;
@@ -24,10 +24,11 @@ use tempfile::TempDir;
 use crate::archive::{self, Fault, Manifest, Part, Snapshot, VaultSummary};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
+use crate::files::{Input, Replay};
 use crate::progress_display::ProgressDisplay;
 use crate::{output, session};
 
-/// Shortest time limit of a call: a node that applies many blocks at once may need a while.
+/// Shortest time limit of a call without `--deadline`: a node that applies many blocks at once may need a while.
 const CALL_TIME_MIN: Duration = Duration::from_secs(60);
 
 commands! {
@@ -60,7 +61,8 @@ pub(crate) struct VerifyOptions {
 }
 
 async fn verify(options: &VerifyOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let snapshot = checked(&options.file, global)?;
+    let input = Input::open(&options.file).map_err(|error| Failure::file(&options.file, &error))?;
+    let snapshot = checked(&options.file, input, global)?;
     let Snapshot { manifest, bundle, .. } = &snapshot;
     let blocks: u64 = manifest.vaults.iter().map(|vault| vault.blocks).sum();
     let signed_by = format!("{} voters, trust bundle {}", bundle.voters.len(), bundle.sequence);
@@ -80,8 +82,7 @@ async fn verify(options: &VerifyOptions, global: &GlobalOptions) -> Result<(), F
 }
 
 /// Reads the whole file. Errors: it is not sound, or not from the cluster that `--trust` names.
-fn checked(file: &Path, global: &GlobalOptions) -> Result<Snapshot, Failure> {
-    let trusted = trusted(global)?;
+fn checked(file: &Path, input: impl Read, global: &GlobalOptions) -> Result<Snapshot, Failure> {
     let (display, mut blocks) = (ProgressDisplay::without_end("checking the snapshot"), 0);
     let mut count = |part: Part| -> Result<(), Fault> {
         if let Part::Blocks(read) = part {
@@ -90,14 +91,8 @@ fn checked(file: &Path, global: &GlobalOptions) -> Result<Snapshot, Failure> {
         }
         Ok(())
     };
-    let read = archive::read(file, trusted.as_ref(), &mut count);
+    let read = archive::read(input, global.trust_bundle.as_ref(), &mut count);
     read.map_err(|fault| failure(file, fault))
-}
-
-fn trusted(global: &GlobalOptions) -> Result<Option<TrustBundle>, Failure> {
-    let Some(path) = &global.trust else { return Ok(None) };
-    let missing = || Failure::failed(format!("{}: no such file", path.display()));
-    Ok(Some(read_bundle(path)?.ok_or_else(missing)?))
 }
 
 fn failure(file: &Path, fault: Fault) -> Failure {
@@ -127,7 +122,7 @@ struct Connection {
 /// with one from elsewhere. `folder` is a place for temporary files.
 async fn connect(global: &GlobalOptions, folder: &Path) -> Result<Connection, Failure> {
     let mut config = session::config(global);
-    config.deadline = config.deadline.max(CALL_TIME_MIN);
+    config.deadline = call_deadline(global);
     let is_pinned =
         config.state_dir.as_ref().is_some_and(|path| path.join(PINNED_BUNDLE_FILE).exists());
     let mut state = None;
@@ -141,6 +136,10 @@ async fn connect(global: &GlobalOptions, folder: &Path) -> Result<Connection, Fa
     Ok(Connection { client: reach(config, global).await?, _state: state })
 }
 
+fn call_deadline(global: &GlobalOptions) -> Duration {
+    if global.is_deadline_given { global.deadline } else { global.deadline.max(CALL_TIME_MIN) }
+}
+
 /// Connects within `--deadline`: the longer time of later calls is for nodes that are busy, not for none that answers.
 async fn reach(config: ClientConfig, global: &GlobalOptions) -> Result<Client, Failure> {
     let client = Client::unconnected(config)?;
@@ -149,12 +148,12 @@ async fn reach(config: ClientConfig, global: &GlobalOptions) -> Result<Client, F
 }
 
 /// Reads a sound snapshot once more, on a thread of its own, and hands out its parts.
-fn parts(file: &Path) -> tokio::sync::mpsc::Receiver<Result<Part, Failure>> {
+fn parts(file: &Path, input: &Replay) -> tokio::sync::mpsc::Receiver<Result<Part, Failure>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
-    let file = file.to_owned();
+    let (file, pass) = (file.to_owned(), input.pass());
     std::thread::spawn(move || {
         let mut take = |part| sender.blocking_send(Ok(part)).map_err(|_| Fault::Stopped);
-        match archive::read(&file, None, &mut take) {
+        match archive::read(pass, None, &mut take) {
             Ok(_) | Err(Fault::Stopped) => {}
             // Whoever waits for parts has gone if this fails.
             Err(fault) => drop(sender.blocking_send(Err(failure(&file, fault)))),

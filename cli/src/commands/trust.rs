@@ -1,15 +1,16 @@
 //! `trust`: trust bundles, the keys whose signatures count.
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use clap::Args;
-use ledger_client::{ClientError, TrustSource, read_bundle, write_bundle};
+use ledger_client::{TrustSource, read_bundle};
 use ledger_proof::{Threshold, TrustBundle};
 use serde_json::json;
 
-use crate::args::GlobalOptions;
+use crate::args::{GlobalOptions, OverwriteOption};
 use crate::failure::Failure;
-use crate::{output, session, stdio};
+use crate::{files, output, session, stdio};
 
 commands! {
     TrustCommand {
@@ -24,8 +25,10 @@ commands! {
 
 #[derive(Args, Debug)]
 pub(crate) struct TrustExportOptions {
-    /// The file; it is overwritten.
+    /// The file.
     file: PathBuf,
+    #[command(flatten)]
+    overwrite: OverwriteOption,
 }
 
 #[derive(Args, Debug)]
@@ -36,20 +39,27 @@ pub(crate) struct TrustShowOptions {
 
 async fn export(options: &TrustExportOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let bundle = session::connect(global).await?.trust_bundle().await?;
-    write_bundle(&options.file, &bundle).map_err(|error| match error {
-        // Not a file of the state directory, so its option does not help.
-        ClientError::State { path, source } => Failure::file(&path, &source),
-        error => error.into(),
-    })?;
+    let path = &options.file;
+    let result = match files::write(path, &bundle.encode(), options.overwrite.if_exists()) {
+        Ok(()) => format!("written to {}", path.display()),
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+            return Err(Failure::file(path, &error));
+        }
+        Err(_) if session::read_trust_file(path).is_ok_and(|existing| existing == *bundle) => {
+            format!("{} is up to date", path.display())
+        }
+        Err(error) => {
+            let advice = "with other content; --overwrite replaces it";
+            return Err(Failure::failed(format!("{}: {error} {advice}", path.display())));
+        }
+    };
     show(global, &bundle);
-    stdio::complain(format_args!("written to {}", options.file.display()));
+    stdio::complain(result);
     Ok(())
 }
 
 async fn show_file(options: &TrustShowOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let bundle = read_bundle(&options.file)?;
-    let missing = || Failure::failed(format!("{}: no such file", options.file.display()));
-    show(global, &bundle.ok_or_else(missing)?);
+    show(global, &session::read_trust_file(&options.file)?);
     Ok(())
 }
 
@@ -57,7 +67,7 @@ async fn show_file(options: &TrustShowOptions, global: &GlobalOptions) -> Result
 pub(crate) fn bundle_from_files(global: &GlobalOptions) -> Result<TrustBundle, Failure> {
     let config = session::config(global);
     let path = match (config.trust, config.state_dir) {
-        (TrustSource::File(path), _) => path,
+        (TrustSource::Bundle(bundle), _) => return Ok(bundle),
         (_, Some(directory)) => directory.join(ledger_client::PINNED_BUNDLE_FILE),
         (_, None) => return Err(Failure::failed("give a trust file with --trust")),
     };

@@ -49,8 +49,8 @@ pub(crate) struct CreateOptions {
     #[arg(long, short = 'n', env = "LEDGER_NAMESPACE")]
     namespace: String,
     /// Number of vaults.
-    #[arg(long, default_value_t = 1)]
-    count: usize,
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    count: u32,
     /// Number of newest blocks to keep readable [default: all]. It cannot be changed later.
     #[arg(long, value_name = "BLOCKS")]
     retain: Option<NonZeroU64>,

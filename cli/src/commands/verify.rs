@@ -10,7 +10,7 @@ use crate::args::GlobalOptions;
 use crate::commands::trust::bundle_from_files;
 use crate::commands::{get, list, receipt};
 use crate::failure::Failure;
-use crate::names;
+use crate::{files, names};
 
 /// Largest accepted proof file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -27,11 +27,7 @@ pub(crate) struct VerifyOptions {
 pub(crate) async fn run(options: &VerifyOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let bundle = bundle_from_files(global)?;
     let path = &options.file;
-    let length = std::fs::metadata(path).map_err(|error| Failure::file(path, &error))?.len();
-    if length > FILE_BYTES_MAX {
-        return Err(Failure::refused(format!("{} is too large for a proof", path.display())));
-    }
-    let bytes = std::fs::read(path).map_err(|error| Failure::file(path, &error))?;
+    let bytes = files::read(path, FILE_BYTES_MAX).map_err(|error| Failure::file(path, &error))?;
     let now = names::unix_time()?.as_secs();
     let times = if options.fresh { TimeRule::Now(now) } else { TimeRule::Any };
     let checked = SavedProof::decode(&bytes)

@@ -22,7 +22,7 @@ pub(crate) struct WatchOptions {
     /// Stop after this many blocks, or changed keys with --changes.
     #[arg(long)]
     count: Option<u64>,
-    /// Show the changed keys instead of the blocks.
+    /// Show the changed keys instead of the blocks; with several filters, those that match any of them.
     #[arg(long)]
     changes: bool,
     /// With --changes: only entities with this key prefix.

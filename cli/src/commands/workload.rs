@@ -158,6 +158,7 @@ fn check(options: &WorkloadOptions) -> Result<(), Failure> {
         ("--batch", options.batch),
         ("--vault-count", options.vault_count),
         ("--in-flight", options.in_flight),
+        ("--threads", options.threads),
     ];
     if let Some((name, _)) = counts.iter().find(|(_, count)| *count == 0) {
         return Err(Failure::failed(format!("{name} must be at least 1")));

@@ -141,6 +141,7 @@ struct Names {
 impl Names {
     fn of_system() -> Names {
         // Without the file, numbers are used instead of names.
+        #[expect(clippy::disallowed_methods, reason = "system files, not arguments")]
         let read = |path: &str| parse_names(&fs::read_to_string(path).unwrap_or_default());
         Names { users: read("/etc/passwd"), groups: read("/etc/group") }
     }

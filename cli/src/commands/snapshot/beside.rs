@@ -17,6 +17,7 @@ use super::restore::RestoreOptions;
 use crate::archive::{Content, Manifest, Part, VaultSummary, operation};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
+use crate::files::Replay;
 use crate::output;
 use crate::progress_display::ProgressDisplay;
 
@@ -31,6 +32,7 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 pub(super) async fn run(
     client: &Client,
     options: &RestoreOptions,
+    input: &Replay,
     ((manifest, vaults), new_name): ((&Manifest, &[&VaultSummary]), &str),
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
@@ -55,7 +57,7 @@ pub(super) async fn run(
                 namespace
             }
         };
-        items = import_all(client, namespace, (manifest, vaults), &options.file).await?;
+        items = import_all(client, namespace, (manifest, vaults), &options.file, input).await?;
         if complete.is_none() {
             client.rename_namespace(namespace, new_name).await?;
         }
@@ -91,9 +93,10 @@ async fn import_all(
     namespace: NamespaceId,
     (manifest, vaults): (&Manifest, &[&VaultSummary]),
     file: &Path,
+    input: &Replay,
 ) -> Result<u64, Failure> {
     let display = ProgressDisplay::with_end(vaults.len() as u64, "restoring");
-    let (mut parts, mut restored, mut items) = (parts(file), 0, 0);
+    let (mut parts, mut restored, mut items) = (parts(file, input), 0, 0);
     let mut content: Option<Content> = None;
     while let Some(part) = parts.recv().await {
         match part? {

@@ -3,12 +3,12 @@
 //! Each vault is written as it was at one moment: with every write that was acknowledged before. Must never leave a part
 //! of a snapshot under its final name.
 
-use std::fs::File;
-use std::io::{self, BufWriter, IsTerminal as _, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use ledger_client::files::{IfExists, parent};
 use ledger_client::{
     Client, ClientError, Measure, Reason, SavedProof, VerifiedGet, VerifiedOptions,
 };
@@ -23,15 +23,12 @@ use crate::archive::{
     place_keys, place_of,
 };
 use crate::args::GlobalOptions;
-use crate::bulk::beside;
 use crate::failure::Failure;
+use crate::files::Output;
 use crate::progress_display::ProgressDisplay;
+use crate::signals::Termination;
 use crate::{names, output, session, stdio};
 
-/// Names standard output.
-const STANDARD_OUTPUT: &str = "-";
-/// Suffix of a file that is not complete.
-const PART: &str = ".part";
 /// Steps of the progress that each vault counts for.
 const STEPS_PER_VAULT: u64 = 1_000;
 /// The variable that tells where a node keeps its data.
@@ -54,48 +51,36 @@ pub(crate) struct CreateOptions {
 pub(crate) async fn run(options: &CreateOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let began = Instant::now();
     let file = &options.file;
-    if file == Path::new(STANDARD_OUTPUT) {
-        if io::stdout().is_terminal() {
-            return Err(Failure::usage("a snapshot is not written to a terminal"));
-        }
-        let connection = connect(global, &std::env::temp_dir()).await?;
-        let out = BufWriter::new(io::stdout());
-        let (mut out, measure, manifest) = write(&connection.client, options, out).await?;
-        out.flush().map_err(|error| Failure::file(file, &error))?;
-        stdio::complain(summary(&manifest, measure.bytes(), began.elapsed()));
-        stdio::complain(format_args!("sha256 {}", measure.sha256()));
-        return Ok(());
-    }
-    let failed = |error: io::Error| Failure::file(file, &error);
-    if file.exists() {
-        return Err(Failure::failed(format!("{} is there already", file.display())));
-    }
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let folder = folder.unwrap_or(Path::new("."));
-    std::fs::create_dir_all(folder).map_err(|error| Failure::file(folder, &error))?;
-    let connection = connect(global, folder).await?;
-    let part = beside(file, PART);
-    let out = BufWriter::new(File::create(&part).map_err(|error| Failure::file(&part, &error))?);
-    let written = write(&connection.client, options, out).await;
-    let finished = written.and_then(|(out, measure, manifest)| {
-        let finish = || -> io::Result<()> {
-            out.into_inner()?.sync_all()?;
-            std::fs::rename(&part, file)
-        };
-        finish().map_err(failed)?;
-        Ok((measure, manifest))
-    });
-    let (measure, manifest) = match finished {
-        Ok(finished) => finished,
-        Err(failure) => {
-            // It is of no use, and may be what fills the disk.
-            let _ = std::fs::remove_file(&part);
-            return Err(failure);
+    let out = Output::create(file, IfExists::Fail).map_err(|error| Failure::file(file, &error))?;
+    let (measure, manifest) = match out {
+        // A write to a pipe may block, so signals keep their default action.
+        Output::Stream(_) => create(options, global, out, &std::env::temp_dir()).await?,
+        Output::File(_) => {
+            let mut termination = Termination::listen()?;
+            // Dropping the future removes the temporary file.
+            tokio::select! {
+                created = create(options, global, out, parent(file)) => created?,
+                () = termination.wait() => return Err(Failure::failed("interrupted by a signal")),
+            }
         }
     };
     show(global, file, &manifest, (measure, began.elapsed()));
     warn_about_place(file);
     Ok(())
+}
+
+/// Connects, writes the snapshot and commits it. `scratch` is a directory for temporary files.
+async fn create(
+    options: &CreateOptions,
+    global: &GlobalOptions,
+    out: Output,
+    scratch: &Path,
+) -> Result<(Measure, Manifest), Failure> {
+    let connection = connect(global, scratch).await?;
+    let (out, measure, manifest) = write(&connection.client, options, BufWriter::new(out)).await?;
+    let committed = out.into_inner().map_err(io::Error::from).and_then(Output::commit);
+    committed.map_err(|error| Failure::file(&options.file, &error))?;
+    Ok((measure, manifest))
 }
 
 async fn write<W: Write>(
@@ -235,14 +220,6 @@ async fn wanted(client: &Client, options: &CreateOptions) -> Result<Vec<VaultRef
         }
         _ => Ok(wanted),
     }
-}
-
-fn summary(manifest: &Manifest, bytes: u64, time: Duration) -> String {
-    let (namespaces, vaults) = (namespaces(manifest).len(), data_vaults(manifest).count());
-    let (cluster, seconds) = (&manifest.cluster, time.as_secs_f64());
-    format!(
-        "cluster {cluster}: {namespaces} namespaces, {vaults} vaults, {bytes} bytes in {seconds:.1} s"
-    )
 }
 
 fn show(

@@ -18,6 +18,7 @@ use super::{data_vaults, parts};
 use crate::archive::{Content, Item, Manifest, Part, VaultSummary, operation};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
+use crate::files::Replay;
 use crate::progress_display::ProgressDisplay;
 use crate::{names, output};
 
@@ -30,6 +31,7 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 pub(super) async fn run(
     client: &Client,
     options: &RestoreOptions,
+    input: &Replay,
     (manifest, vaults): (&Manifest, &[&VaultSummary]),
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
@@ -48,7 +50,7 @@ pub(super) async fn run(
     }
     let now_s = names::unix_time()?.as_secs();
     let (mut rows, mut all) = (Vec::new(), Vec::new());
-    let (mut parts, mut earlier) = (parts(&options.file), None);
+    let (mut parts, mut earlier) = (parts(&options.file, input), None);
     while let Some(part) = parts.recv().await {
         match part? {
             Part::Vault(place) => {

@@ -6,14 +6,15 @@ use clap::Args;
 use ledger_client::ClientConfig;
 
 use super::selection::selected;
-use super::{CALL_TIME_MIN, beside, checked, in_place, reach, whole};
+use super::{beside, call_deadline, checked, in_place, reach, whole};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
+use crate::files::Input;
 use crate::names::{self, NamespaceChoice};
 
 #[derive(Args, Debug)]
 pub(crate) struct RestoreOptions {
-    /// The snapshot.
+    /// The snapshot. A pipe is first copied to a temporary file.
     pub(super) file: PathBuf,
     /// Check everything and say what would be done, but change nothing.
     #[arg(long)]
@@ -31,7 +32,7 @@ pub(crate) struct RestoreOptions {
     #[arg(long, requires = "confirm")]
     pub(super) in_place: bool,
     /// The ID of the cluster whose data is changed in place.
-    #[arg(long, value_name = "CLUSTER_ID", requires = "in_place")]
+    #[arg(long, value_name = "CLUSTER_ID", requires = "in_place", conflicts_with = "new_name")]
     pub(super) confirm: Option<String>,
 }
 
@@ -40,18 +41,20 @@ pub(crate) async fn run(options: &RestoreOptions, global: &GlobalOptions) -> Res
     if let Some(NamespaceChoice::Either(_)) = options.new_name.as_deref().map(names::namespace) {
         return Err(Failure::usage("a name that is a number is taken for another namespace"));
     }
-    let snapshot = checked(&options.file, global)?;
+    let input = Input::open(&options.file).and_then(Input::record);
+    let input = input.map_err(|error| Failure::file(&options.file, &error))?;
+    let snapshot = checked(&options.file, input.pass(), global)?;
     let vaults = selected(&snapshot.manifest, options.namespace.as_deref(), options.vault)?;
     let client = reach(config(global), global).await?;
     match (&options.new_name, options.in_place) {
         (Some(name), _) => {
             let source = (&snapshot.manifest, &vaults[..]);
-            beside::run(&client, options, (source, name), global).await
+            beside::run(&client, options, &input, (source, name), global).await
         }
         (None, true) => {
-            in_place::run(&client, options, (&snapshot.manifest, &vaults), global).await
+            in_place::run(&client, options, &input, (&snapshot.manifest, &vaults), global).await
         }
-        (None, false) => whole::run(&client, options, (&snapshot, &vaults), global).await,
+        (None, false) => whole::run(&client, options, &input, (&snapshot, &vaults), global).await,
     }
 }
 
@@ -61,7 +64,7 @@ fn config(global: &GlobalOptions) -> ClientConfig {
     let mut config = ClientConfig::new(global.addresses.clone());
     config.state_dir.clone_from(&global.state_dir);
     config.tls_dir.clone_from(&global.tls_dir);
-    config.deadline = global.deadline.max(CALL_TIME_MIN);
+    config.deadline = call_deadline(global);
     config.client_id = match &global.client_id {
         Some(client_id) => client_id.clone(),
         None => format!("snapshot-restore-{:016x}", rand::random::<u64>()),

@@ -20,6 +20,7 @@ use super::{data_vaults, namespaces, parts};
 use crate::archive::{Manifest, Part, Snapshot, VaultPlace, VaultSummary};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
+use crate::files::Replay;
 use crate::output;
 use crate::progress_display::ProgressDisplay;
 
@@ -34,6 +35,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 16 * 1024;
 pub(super) async fn run(
     client: &Client,
     options: &RestoreOptions,
+    input: &Replay,
     (snapshot, vaults): (&Snapshot, &[&VaultSummary]),
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
@@ -50,7 +52,7 @@ pub(super) async fn run(
     let blocks: u64 = vaults.iter().map(|vault| vault.blocks).sum();
     let mut already_there = None;
     if !options.dry_run {
-        let mut parts = parts(&options.file);
+        let mut parts = parts(&options.file, input);
         let mut restore =
             Restore { client, manifest, vaults, vault: None, blocks: 0, already_there: 0 };
         let display = ProgressDisplay::with_end(blocks, "restoring");
