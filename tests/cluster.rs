@@ -30,6 +30,7 @@ mod elastic_nodes;
 mod elastic_vaults;
 mod fairness;
 mod faults;
+mod file_arguments;
 mod forwarding;
 mod harness;
 mod heights;
