@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Checks proofs that `ledger-cli` saved, without a network: `verify_proof.py --bundle FILE PROOF`.
 
-Prints what is proved: about keys, the items of a list, or a transaction. Ends with 0 if every proof
-holds, with 1 if one is refused, and with 2 if a file cannot be read. Without `--fresh` no clock is
-asked, and what a proof says was so when it was signed.
+Prints the query, the vault and the block time, then the result: keys, the items of a list, or a
+transaction. Ends with 0 if every proof holds, with 1 if one is refused, and with 2 if a file cannot
+be read. Without `--fresh` no clock is asked, and what a proof says was so when it was signed.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 from typing import Optional
 
-from ledger_verifier.records import LAST_TAG
+from ledger_verifier.display import key_text, operation_text, query_text, quoted, rfc3339
 from ledger_verifier.saved_proof import (
     Proved,
     ProvedKeys,
@@ -40,18 +40,6 @@ def read_bounded(path: Path, limit: int) -> bytes:
     return data
 
 
-def shown_key(key: bytes) -> str:
-    """A state key for people: the entity or relationship that it names."""
-    if key[0] > LAST_TAG:
-        return f"key {key.hex()}"
-    parts = key[1:].decode("utf-8", errors="backslashreplace").split("\x00")
-    if key[0] == 0:
-        return "descriptor"
-    if key[0] == 1:
-        return f"entity {parts[0]!r}"
-    return f"relationship {parts!r}"
-
-
 def plain_answer(key: bytes, answer: Answer) -> str:
     """One line about one key, for programs: key, state, version and value in hexadecimal."""
     words = [key.hex(), answer.state()]
@@ -64,7 +52,7 @@ def plain_answer(key: bytes, answer: Answer) -> str:
 
 def shown_answer(key: bytes, answer: Answer) -> str:
     """One line about one key, for people."""
-    line = f"{shown_key(key)}: {answer.state()}"
+    line = f"{key_text(key)}: {answer.state()}"
     if answer.record is None:
         return line
     line += f", version {answer.record.modified_height}"
@@ -82,6 +70,16 @@ def answers(proved: Proved) -> list[tuple[bytes, Answer]]:
     return []
 
 
+def heading(proved: Proved) -> list[str]:
+    """The query, the vault and the block, which both formats print before the result."""
+    header = proved.block.header
+    return [
+        f"query {query_text(proved)}",
+        f"vault {header.namespace}/{header.vault}",
+        f"block {header.height} {rfc3339(header.time_seconds)}",
+    ]
+
+
 def plain(proved: Proved) -> list[str]:
     """What is proved, line by line, for programs."""
     lines = [plain_answer(*answer) for answer in answers(proved)]
@@ -97,19 +95,22 @@ def shown(path: Path, proved: Proved, bundle: TrustBundle) -> list[str]:
     """What the proof says, line by line, for people."""
     header, count = proved.block.header, proved.block.count
     lines = [
-        f"{path} holds: log {proved.origin}, block {header.height}"
-        f" of Unix second {header.time_seconds}, state root {header.state_root.hex()},",
-        f"keys that signed: {count.keys}, the oldest in Unix second {count.oldest_time},"
+        f"{path} holds",
+        *heading(proved),
+        f"log {proved.origin}, whose newest block is {proved.block.known.size - 1}",
+        f"state root {header.state_root.hex()}",
+        f"keys that signed: {count.keys}, the oldest at {rfc3339(count.oldest_time)},"
         f" under trust bundle {bundle.sequence} of {bundle.domain}",
     ]
     if isinstance(proved, ProvedList):
-        lines.append(f"all of a list, items: {len(proved.items)}")
+        lines.append(f"the complete list has {len(proved.items)} items")
     elif not isinstance(proved, ProvedKeys):
         made = proved.transaction
         lines.append(
             f"transaction {made.id.hex()}, number {proved.index} of the block's {header.tx_count}"
-            f" from 0, client {made.client!r}, operations: {len(made.operations)}"
+            f" from 0, client {quoted(made.client.encode())}"
         )
+        lines.extend(operation_text(operation) for operation in made.operations)
     return lines + [shown_answer(key, answer) for key, answer in answers(proved)]
 
 
@@ -124,7 +125,7 @@ def check_file(path: Path, bundle: TrustBundle, now: Optional[int], is_plain: bo
         print(f"{path} is refused: {refusal}", file=sys.stderr)
         return False
     if is_plain:
-        print("holds", *plain(proved), sep="\n")
+        print("holds", *heading(proved), *plain(proved), sep="\n")
     else:
         print("\n".join(shown(path, proved, bundle)))
     return True

@@ -60,6 +60,11 @@ pub struct EntryPosition {
 }
 
 impl BlockHeader {
+    /// The block time as RFC 3339 in UTC, in whole seconds.
+    pub fn time(&self) -> String {
+        crate::display::rfc3339(self.timestamp_ns / 1_000_000_000)
+    }
+
     /// The first block of a vault, without transactions.
     pub fn genesis(
         vault: VaultRef,

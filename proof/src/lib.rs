@@ -8,11 +8,13 @@ pub mod block_log;
 pub mod block_proof;
 pub mod bundle_link;
 pub mod checkpoint;
+pub mod display;
 pub mod encoding;
 pub mod genesis;
 pub mod ics23;
 pub mod no_rollback;
 pub mod note;
+mod query;
 mod read_fault;
 pub mod receipt;
 pub mod replay;
@@ -40,6 +42,7 @@ pub use note::{
     Cosignature, CosignatureCache, KnownSigner, NodeKey, NoteError, NoteSignature, SignedNote,
     cosigner_name,
 };
+pub use query::Query;
 pub use read_fault::ReadFault;
 pub use receipt::{Receipt, ReceiptRequest, TransactionChoice, VerifiedReceipt};
 pub use replay::{Finding, FindingKind, Replay};

@@ -14,6 +14,7 @@ use thiserror::Error;
 use crate::block_proof::{ReadHeight, Trust, VerifiedBlock, VerifyError};
 use crate::checkpoint::Origin;
 use crate::encoding::{DecodeError, Reader, Writer};
+use crate::query::Query;
 use crate::receipt::{Receipt, ReceiptRequest, TransactionChoice, VerifiedReceipt};
 use crate::trust::{TimeRule, TrustBundle};
 use crate::verified_list::{ListPage, ListQuestion, VerifiedItem, VerifiedList};
@@ -164,7 +165,47 @@ pub struct VerifiedItems {
     pub items: Vec<VerifiedItem>,
 }
 
+impl VerifiedValues {
+    /// The query that these values answer.
+    pub fn query(&self) -> Query {
+        Query::Keys(self.keys.clone())
+    }
+}
+
+impl VerifiedTransaction {
+    /// The query that this transaction answers.
+    pub fn query(&self) -> Query {
+        Query::Transaction { height: self.proved.block.header.height, index: self.index }
+    }
+}
+
+impl VerifiedItems {
+    /// The query that these items answer.
+    pub fn query(&self) -> Query {
+        Query::List(self.prefix.clone())
+    }
+}
+
 impl VerifiedProof {
+    /// The query that the proof answers. The file chooses it, so the caller must compare it with its own question, or
+    /// show it with the result.
+    pub fn query(&self) -> Query {
+        match self {
+            VerifiedProof::Values(values) => values.query(),
+            VerifiedProof::Transaction(transaction) => transaction.query(),
+            VerifiedProof::List(list) => list.query(),
+        }
+    }
+
+    /// The block under which the result holds. Its header has the vault and the block time.
+    pub fn block(&self) -> &VerifiedBlock {
+        match self {
+            VerifiedProof::Values(values) => &values.proved.block,
+            VerifiedProof::Transaction(transaction) => &transaction.proved.block,
+            VerifiedProof::List(list) => &list.block,
+        }
+    }
+
     /// The values, if the proof is about keys.
     pub fn into_values(self) -> Option<VerifiedValues> {
         match self {

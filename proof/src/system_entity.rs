@@ -31,6 +31,13 @@ const SETS_MAX: u8 = IN_OLD_SET | IN_NEW_SET | IS_ADDED;
 /// Key of the cluster's entity.
 pub const CLUSTER_KEY: &str = "cluster";
 
+/// Prefix of the keys of all vaults.
+pub const VAULT_PREFIX: &str = "vault/";
+/// Prefix of the keys of all namespaces.
+pub const NAMESPACE_PREFIX: &str = "namespace/";
+/// Prefix of the keys of all namespace names.
+pub const NAMESPACE_NAME_PREFIX: &str = "namespace-name/";
+
 /// Key of a node.
 pub fn node_key(id: NodeId) -> String {
     format!("node/{id}")
@@ -43,12 +50,12 @@ pub fn shard_key(id: ShardId) -> String {
 
 /// Key of a vault.
 pub fn vault_key(vault: VaultRef) -> String {
-    format!("vault/{}/{}", vault.namespace, vault.vault)
+    format!("{VAULT_PREFIX}{}/{}", vault.namespace, vault.vault)
 }
 
 /// Prefix of the keys of a namespace's vaults.
 pub fn vault_prefix(namespace: NamespaceId) -> String {
-    format!("vault/{namespace}/")
+    format!("{VAULT_PREFIX}{namespace}/")
 }
 
 /// Key of a trust bundle; the value is the bundle's canonical encoding.
@@ -74,12 +81,12 @@ pub fn recovery_key(shard: ShardId) -> String {
 
 /// Key of a namespace.
 pub fn namespace_key(id: NamespaceId) -> String {
-    format!("namespace/{id}")
+    format!("{NAMESPACE_PREFIX}{id}")
 }
 
 /// Key that maps a namespace's name to its ID.
 pub fn namespace_name_key(name: &str) -> String {
-    format!("namespace-name/{name}")
+    format!("{NAMESPACE_NAME_PREFIX}{name}")
 }
 
 /// Key of a counter that allocates IDs.

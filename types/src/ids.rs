@@ -340,6 +340,18 @@ impl StateKey {
         }
     }
 
+    /// Splits a key or a prefix into the plural name of its kind, the names of that kind's NUL-separated fields in key
+    /// order, and the bytes after the tag. `None` for anything but entities and relationships.
+    pub fn layout(bytes: &[u8]) -> Option<(&'static str, &'static [&'static str], &[u8])> {
+        let (&tag, rest) = bytes.split_first()?;
+        match tag {
+            TAG_ENTITY => Some(("entities", &["key"], rest)),
+            TAG_BY_RESOURCE => Some(("relationships", &["resource", "relation", "subject"], rest)),
+            TAG_BY_SUBJECT => Some(("relationships", &["subject", "resource", "relation"], rest)),
+            _ => None,
+        }
+    }
+
     fn prefix(tag: u8, first: &str, second: Option<&str>) -> Vec<u8> {
         let mut bytes = vec![tag];
         bytes.extend_from_slice(first.as_bytes());

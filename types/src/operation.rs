@@ -68,6 +68,19 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// Its name in output.
+    pub fn name(self) -> &'static str {
+        match self {
+            Outcome::Created => "created",
+            Outcome::Updated => "updated",
+            Outcome::Deleted => "deleted",
+            Outcome::NotFound => "not found",
+            Outcome::AlreadyExists => "already exists",
+            Outcome::Expired => "expired",
+            Outcome::Recovered => "recovered",
+        }
+    }
+
     /// Reads the hashed number; `None` for an unknown one.
     pub fn from_code(code: u8) -> Option<Outcome> {
         Some(match code {

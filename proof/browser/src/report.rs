@@ -2,15 +2,16 @@
 //!
 //! Owns these names. Must never report anything of a proof that was not verified.
 
+use ledger_proof::display::{self, rfc3339};
 use ledger_proof::{
     SavedProof, TimeRule, TrustBundle, VerifiedBlock, VerifiedProof, VerifiedValue, hash,
 };
-use ledger_types::{StateKey, VaultRef};
+use ledger_types::printable;
 
 /// A name and its value. Some names repeat.
 type Field = (&'static str, String);
 
-/// Most keys or items that are reported; their number is reported in any case.
+/// Most keys, items or operations that are reported; their number is reported in any case.
 const FIELDS_MAX: usize = 100;
 /// Longest value that is reported whole, in bytes.
 const VALUE_BYTES_SHOWN: usize = 256;
@@ -44,13 +45,14 @@ pub(super) fn report_on(trust: &[u8], proof: &[u8], now: u64) -> Vec<Field> {
 }
 
 fn report_proved(checked: &VerifiedProof, fields: &mut Vec<Field>) {
+    fields.push(("query", checked.query().to_string()));
+    report_block(checked.block(), fields);
     match checked {
         VerifiedProof::Values(values) => {
-            report_block(values.vault, &values.proved.block, fields);
             fields.push(("keys", values.keys.len().to_string()));
             let answers = values.keys.iter().zip(&values.proved.values);
             for (key, value) in answers.take(FIELDS_MAX) {
-                fields.push(("key", key_text(key.as_bytes())));
+                fields.push(("key", display::key(key.as_bytes())));
                 fields.push(match value {
                     VerifiedValue::Present { value, .. } => ("present", value_text(value)),
                     VerifiedValue::Expired { .. } => ("expired", String::new()),
@@ -60,44 +62,36 @@ fn report_proved(checked: &VerifiedProof, fields: &mut Vec<Field>) {
         }
         VerifiedProof::Transaction(transaction) => {
             let made = &transaction.proved.transaction;
-            report_block(transaction.vault, &transaction.proved.block, fields);
             fields.push(("transaction", hex::encode(made.tx_id.0)));
             fields.push(("operations", made.operations.len().to_string()));
+            let operations = made.operations.iter().take(FIELDS_MAX);
+            fields.extend(operations.map(|applied| ("operation", display::operation(applied))));
         }
         VerifiedProof::List(list) => {
-            report_block(list.vault, &list.block, fields);
             fields.push(("items", list.items.len().to_string()));
             for item in list.items.iter().take(FIELDS_MAX) {
-                fields.push(("key", key_text(&item.key)));
+                fields.push(("key", display::key(&item.key)));
                 fields.push(("present", value_text(&item.value)));
             }
         }
     }
 }
 
-fn report_block(vault: VaultRef, block: &VerifiedBlock, fields: &mut Vec<Field>) {
+fn report_block(block: &VerifiedBlock, fields: &mut Vec<Field>) {
     let header = &block.header;
     fields.extend([
-        ("vault", vault.to_string()),
+        ("vault", header.vault.to_string()),
         ("height", header.height.to_string()),
         ("block", header.block_hash().to_string()),
         ("state", header.state_root.to_string()),
         ("entries", header.state_keys.to_string()),
         ("transactions", header.tx_count.to_string()),
-        ("time", (header.timestamp_ns / 1_000_000_000).to_string()),
+        ("time", header.time()),
         ("log", block.checkpoint.root.to_string()),
         ("size", block.checkpoint.size.to_string()),
         ("signers", block.counted.keys.to_string()),
-        ("signed", block.counted.oldest_time.to_string()),
+        ("signed", rfc3339(block.counted.oldest_time)),
     ]);
-}
-
-fn key_text(bytes: &[u8]) -> String {
-    match (StateKey::as_entity(bytes), StateKey::as_relationship(bytes)) {
-        (Some(entity), _) => entity.to_owned(),
-        (None, Some((resource, relation, subject))) => format!("{resource}#{relation}@{subject}"),
-        (None, None) => hex::encode(bytes),
-    }
 }
 
 /// The value as text if it is one, else in hexadecimal digits; the beginning of a long one.
@@ -111,6 +105,7 @@ fn value_text(value: &[u8]) -> String {
         }
         Err(_) => hex::encode(shown),
     };
+    let text = printable(&text).into_owned();
     if shown.len() < value.len() { format!("{text}… ({} bytes)", value.len()) } else { text }
 }
 
@@ -172,9 +167,6 @@ mod tests {
         assert_eq!(long, format!("{}… (400 bytes)", "å".repeat(128)));
         let cut = value_text(format!("a{}", "å".repeat(200)).as_bytes());
         assert_eq!(cut, format!("a{}… (401 bytes)", "å".repeat(127)));
-        assert_eq!(
-            key_text(StateKey::by_subject("d:1", "viewer", "u:1").as_bytes()),
-            "d:1#viewer@u:1"
-        );
+        assert_eq!(value_text("a\u{202e}".as_bytes()), r"a\u{202e}");
     }
 }

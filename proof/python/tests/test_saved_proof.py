@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Optional
 
 import verify_proof
+from ledger_verifier.display import operation_text
 from ledger_verifier.saved_proof import (
     Proved,
     ProvedKeys,
@@ -19,6 +20,7 @@ from ledger_verifier.saved_proof import (
     decode_saved_proof,
     verify_saved_proof,
 )
+from ledger_verifier.transactions import DELETE, DELETE_RELATIONSHIP, SET, Operation
 from ledger_verifier.trust import decode_bundle
 from ledger_verifier.wire import Refused
 
@@ -319,11 +321,29 @@ class Command(unittest.TestCase):
     def test_what_is_proved_is_printed(self) -> None:
         code, out, _ = self.run_command()
         self.assertEqual(code, 0)
-        self.assertIn("entity 'config': present, version 1, value b'{}'", out)
-        self.assertIn("relationship ['doc', 'viewer', 'user']: absent", out)
+        self.assertIn("entity \"config\": present, version 1, value b'{}'", out)
+        self.assertIn('relationship "doc#viewer@user": absent', out)
+        heading = (
+            'query lookup of entity "config", relationship "doc#viewer@user"\n'
+            "vault 7/9\n"
+            "block 1 2030-03-17T17:46:20Z\n"
+        )
+        self.assertIn(heading, out)
         code, out, _ = self.run_command("--plain")
-        expected = f"holds\n{KEYS[0].hex()} present 1 7b7d\n{KEYS[1].hex()} absent\n"
+        expected = f"holds\n{heading}{KEYS[0].hex()} present 1 7b7d\n{KEYS[1].hex()} absent\n"
         self.assertEqual((code, out), (0, expected))
+
+    def test_operations_name_the_kind_of_their_key(self) -> None:
+        cases = [
+            (Operation(SET, ("k", b"abc", 0, (4, b"x")), 1), 'set entity "k" (3 bytes): created'),
+            (Operation(DELETE, ("d#r@u",), 3), 'delete entity "d#r@u": deleted'),
+            (
+                Operation(DELETE_RELATIONSHIP, ("d", "r", "u"), 4),
+                'delete relationship "d#r@u": not found',
+            ),
+        ]
+        for operation, text in cases:
+            self.assertEqual(operation_text(operation), text)
 
     def test_each_of_several_files_is_judged(self) -> None:
         other = self.proof.with_name("other")

@@ -105,6 +105,11 @@ impl Replay {
         findings.all
     }
 
+    /// The last header that could be decoded.
+    pub fn last_header(&self) -> Option<&BlockHeader> {
+        self.before.as_ref()
+    }
+
     /// Number of processed blocks.
     pub fn size(&self) -> u64 {
         self.log.size()

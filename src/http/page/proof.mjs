@@ -34,10 +34,6 @@ function day(seconds) {
   return new Date(Number(seconds) * 1000).toLocaleDateString("en", { dateStyle: "long" });
 }
 
-function moment(seconds) {
-  return new Date(Number(seconds) * 1000).toLocaleString("en", { dateStyle: "medium", timeStyle: "medium" });
-}
-
 function showTrust(report) {
   const found = new Map(report);
   at("source").textContent = ownTrust ? `These are the keys in ${ownTrust.name}, which you chose.` : MEANING_OF_NODE;
@@ -57,24 +53,33 @@ function say(state, result, pairs) {
   rows(at("proved"), pairs);
 }
 
+// Only what the verifier reports. The proof binds the vault's number; its name would be this node's word.
 function proved(report) {
   const found = new Map(report);
-  const vault = found.get("vault");
-  // The proof is about the number. The name is what the node says.
-  const name = vault === "0/0" ? "_system" : names.has(vault) ? `${names.get(vault)} (vault ${vault})` : `vault ${vault}`;
+  const [vault, height, size] = ["vault", "height", "size"].map((name) => found.get(name));
+  const newest = BigInt(size) - 1n;
+  const past = BigInt(height) < newest ? `; the newest is ${numbers.format(newest)}` : "";
   const pairs = [
-    ["Block", `${numbers.format(found.get("height"))} of ${name}, ${moment(found.get("time"))}`],
-    ["Signed by", `${found.get("signers")} nodes, ${moment(found.get("signed"))}`],
+    ["Query", found.get("query")],
+    ["Vault", vault === "0/0" ? "0/0 (_system)" : vault],
+    ["Block", `${numbers.format(height)}${past}`],
+    ["Block time", found.get("time")],
+    ["Signed by", `${found.get("signers")} nodes, ${found.get("signed")}`],
     ["State", found.get("state"), true],
     ["Keys in it", numbers.format(found.get("entries"))],
   ];
   if (found.has("transaction")) pairs.push(["Transaction", found.get("transaction"), true]);
-  report.forEach(([label, key], place) => {
-    if (label !== "key") return;
+  if (found.has("items")) pairs.push(["Result", `the complete list has ${numbers.format(found.get("items"))} items`]);
+  // Keys never go into the first column, where they could pose as one of the labels above.
+  const results = report.flatMap(([label, text], place) => {
+    if (label === "operation") return [["Operation", text]];
+    if (label !== "key") return [];
     const [state, value] = report[place + 1];
-    pairs.push([key, state === "present" ? value || "present" : state]);
+    return [[state[0].toUpperCase() + state.slice(1), value ? `${text} = ${value}` : text]];
   });
-  return pairs;
+  const hidden = Number(found.get("items") ?? found.get("keys") ?? found.get("operations")) - results.length;
+  if (hidden > 0) results.push(["Not shown", `${numbers.format(hidden)} more; ledger-cli verify prints all`]);
+  return [...pairs, ...results];
 }
 
 async function bytesOf(path) {
@@ -178,8 +183,6 @@ at("trust-file").addEventListener("change", ({ target }) => {
   target.value = "";
 });
 
-const names = new Map();
-
 // Lets the visitor choose among these vaults and the cluster's metadata.
 export function offer(vaults) {
   const here = vaults.filter((vault) => vault.height !== null);
@@ -187,8 +190,7 @@ export function offer(vaults) {
   const list = at("vault");
   if (choices.map(([value]) => value).join() === [...list.options].map((option) => option.value).join()) return;
   const chosen = list.value;
-  choices.forEach(([value, name]) => names.set(value, name));
-  list.replaceChildren(...choices.map(([value, name]) => new Option(name, value)));
+  list.replaceChildren(...choices.map(([value, name]) => new Option(`${name} (vault ${value})`, value)));
   if (choices.some(([value]) => value === chosen)) list.value = chosen;
   // The first one is checked unasked: that shows best what this is about.
   if (!chosen) checkNewest();
