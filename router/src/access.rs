@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use ledger_proof::system_entity::{GrantEntity, grant_prefix};
-use ledger_types::VaultRef;
 use ledger_types::access::{AccessScope, LOCAL_IDENTITY, PLAINTEXT_IDENTITY, Permission};
+use ledger_types::{NamespaceId, VaultRef};
 
 /// Somebody who makes requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -109,6 +109,12 @@ impl AccessTable {
         scopes.into_iter().any(|scope| self.permits(identity, permission, scope, now_s))
     }
 
+    /// True if the identity has a role on this namespace or on one of its vaults.
+    pub fn is_tenant_of(&self, identity: &Identity, namespace: NamespaceId, now_s: u64) -> bool {
+        self.grants_of(identity)
+            .any(|grant| grant.is_valid(now_s) && grant.scope.namespace() == Some(namespace))
+    }
+
     /// True if the identity lost something since it was checked against `earlier`: its open streams must not go on.
     pub fn has_less(
         &self,
@@ -163,7 +169,6 @@ fn of_metadata(permission: Permission, scope: AccessScope) -> (Permission, Acces
 #[cfg(test)]
 mod tests {
     use ledger_proof::system_entity::grant_key;
-    use ledger_types::NamespaceId;
     use ledger_types::access::Role;
 
     use super::*;
@@ -236,6 +241,19 @@ mod tests {
         assert!(may(operator.name(), Permission::Verify));
         assert!(table.permits_somewhere(&operator, Permission::Verify, NOW_S));
         assert!(!table.permits_somewhere(&operator, Permission::Write, NOW_S));
+    }
+
+    #[test]
+    fn tenant_has_a_valid_role_inside_the_namespace() {
+        let table = table(&[
+            ("cert:engine", Role::Writer, vault(3, 7), 0),
+            ("cert:engine", Role::Reader, AccessScope::Namespace(NamespaceId(4)), 0),
+            ("cert:engine", Role::Admin, AccessScope::Namespace(NamespaceId(5)), NOW_S),
+            ("cert:other", Role::Reader, vault(6, 1), 0),
+        ]);
+        let engine = Identity::new("cert:engine");
+        let is_tenant = |id| table.is_tenant_of(&engine, NamespaceId(id), NOW_S);
+        assert_eq!([3, 4, 5, 6].map(is_tenant), [true, true, false, false]);
     }
 
     #[test]

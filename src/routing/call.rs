@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
 use tonic::{Extensions, Request, Response};
 
-use super::permit::{Permit, forwarder, is_member, permit_of};
+use super::permit::{Permit, forwarder, is_member, is_namespace_key, permit_of};
 use crate::context::{NodeContext, NodeSlot};
 use crate::error::{ANSWER_BYTES, Failure};
 use crate::limits::admission::NAMESPACE_IN_FLIGHT_BYTES_MAX;
@@ -142,14 +142,22 @@ impl Call {
         permit.map_or(Ok(()), |permit| permit.with(permission).check(&self.context, scope))
     }
 
-    /// Errors unless the sender may have proofs of these entities.
-    pub(crate) fn check_keys<'a>(
+    /// Errors unless the sender may have proofs of these entities of `_system`.
+    pub(crate) async fn check_system_keys(
         &self,
-        vault: VaultRef,
-        keys: impl Iterator<Item = &'a str>,
+        keys: &[&str],
+        at_height: Option<u64>,
     ) -> Result<(), Failure> {
-        let permit = self.permit.as_ref();
-        permit.map_or(Ok(()), |permit| permit.check_keys(&self.context, vault, keys))
+        let Some(permit) = &self.permit else { return Ok(()) };
+        let check = || permit.check_system_keys(&self.context, keys, at_height);
+        match check() {
+            // The local metadata may not have a recent rename yet.
+            Err(_) if keys.iter().any(|key| is_namespace_key(key)) => {
+                self.refresh(VaultRef::SYSTEM).await?;
+                check()
+            }
+            checked => checked,
+        }
     }
 
     /// Counts a request's operations, unless the forwarding node has. Errors if the namespace exceeds its rate.

@@ -5,11 +5,13 @@
 
 use std::sync::Arc;
 
-use ledger_proof::system_entity::NodeState;
+use ledger_proof::system_entity::{
+    NAMESPACE_NAME_PREFIX, NAMESPACE_PREFIX, NodeState, namespace_key,
+};
 use ledger_proto::method::Rpc;
 use ledger_router::{AccessTable, Identity};
 use ledger_types::access::{AccessScope, Permission};
-use ledger_types::{NodeId, VaultRef};
+use ledger_types::{NamespaceId, NodeId};
 use tonic::Extensions;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
@@ -76,20 +78,48 @@ impl Permit {
         }
     }
 
-    /// Errors unless the sender may have proofs of these entities of a vault. Those of the metadata are for everybody with
-    /// a role if clients need them to verify, and else for those who may look into the cluster.
-    pub(super) fn check_keys<'a>(
+    /// Errors unless the sender may have proofs of these entities of `_system`. Any role may read the voters of a vault.
+    /// The current name of a namespace is for its tenants and for cluster-wide roles. All else needs `Inspect`.
+    pub(super) fn check_system_keys(
         &self,
         context: &NodeContext,
-        vault: VaultRef,
-        mut keys: impl Iterator<Item = &'a str>,
+        keys: &[&str],
+        at_height: Option<u64>,
     ) -> Result<(), Failure> {
-        let is_needed = |key: &str| VERIFIED_KINDS.contains(&key.split('/').next().unwrap_or(key));
-        if vault != VaultRef::SYSTEM || keys.all(is_needed) {
-            return Ok(());
+        for key in keys {
+            if VERIFIED_KINDS.contains(&key.split('/').next().unwrap_or(key)) {
+                continue;
+            }
+            // At an earlier height, a tenant's name may have belonged to another namespace.
+            if !is_namespace_key(key) || at_height.is_some() {
+                self.with(Permission::Inspect).check(context, AccessScope::Cluster)?;
+            } else if !self.owns_namespace_key(context, key)? {
+                self.with(Permission::AnyRoleInScope).check(context, AccessScope::Cluster)?;
+            }
         }
-        self.with(Permission::Inspect).check(context, AccessScope::Cluster)
+        Ok(())
     }
+
+    /// True if the key exists and belongs to a namespace of the sender. An absent key never does: its proof contains
+    /// a neighboring key, which is another tenant's name.
+    fn owns_namespace_key(&self, context: &NodeContext, key: &str) -> Result<bool, Failure> {
+        let directory = &context.directory.copy;
+        let namespace = match key.strip_prefix(NAMESPACE_NAME_PREFIX) {
+            Some(name) => directory.namespace_named(name),
+            None => key
+                .strip_prefix(NAMESPACE_PREFIX)
+                .and_then(|id| directory.namespace(NamespaceId(id.parse().ok()?)))
+                .filter(|namespace| namespace_key(namespace.id) == key),
+        };
+        let Some(namespace) = namespace else { return Ok(false) };
+        let access = context.directory.access()?;
+        Ok(access.is_tenant_of(self.caller.identity(), namespace.id, context.now_s()))
+    }
+}
+
+/// True for the keys of `_system` that map between the names and IDs of namespaces.
+pub(super) fn is_namespace_key(key: &str) -> bool {
+    key.starts_with(NAMESPACE_NAME_PREFIX) || key.starts_with(NAMESPACE_PREFIX)
 }
 
 /// Errors if another node forwarded a request without a check, because it does not know yet that the cluster is closed.

@@ -115,7 +115,10 @@ impl Api {
     ) -> Result<Response<v1::VerifiedGetResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
-        call.check_keys(vault, message.keys.iter().map(entity_key))?;
+        if vault == VaultRef::SYSTEM {
+            let keys: Vec<&str> = message.keys.iter().map(entity_key).collect();
+            call.check_system_keys(&keys, message.at_height).await?;
+        }
         check_heights(message.at_height, message.min_height)?;
         let asked = VerifiedReadQuery {
             vault,
