@@ -12,4 +12,5 @@ mod tool {
     mod first_hour;
     mod harness;
     mod lies;
+    mod verified_output;
 }

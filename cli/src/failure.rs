@@ -138,7 +138,9 @@ fn next_step(error: &ClientError) -> Option<&'static str> {
         (ClientError::DeadlineExceeded { .. }, _) | (_, Some(Reason::NoLeader)) => {
             Some("`cluster-status` says which nodes and shards work")
         }
-        (_, Some(Reason::NamespaceNotFound)) => Some("`namespace list` shows those that exist"),
+        (_, Some(Reason::NamespaceNotFound)) | (ClientError::NamespaceAbsent(_), _) => {
+            Some("`namespace list` shows those that exist")
+        }
         (_, Some(Reason::VaultNotFound)) | (ClientError::VaultAbsent(_), _) => {
             Some("`vault list` shows those that exist")
         }

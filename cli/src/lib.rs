@@ -25,6 +25,7 @@ mod session;
 mod stdio;
 mod survey;
 pub mod vaults;
+mod verified;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

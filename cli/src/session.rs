@@ -41,14 +41,14 @@ pub(crate) async fn connect(global: &GlobalOptions) -> Result<Client, Failure> {
     Ok(Client::connect(config(global)).await?)
 }
 
-/// Connects, and resolves the vault.
+/// Connects, and resolves the vault on a node's word. Commands that verify use `verified::open`.
 pub(crate) async fn open(
     global: &GlobalOptions,
     choice: &VaultChoice,
 ) -> Result<(Client, VaultRef), Failure> {
     let client = connect(global).await?;
-    let vault = vault(&client, choice).await?;
-    Ok((client, vault))
+    let namespace = namespace(&client, &choice.namespace).await?;
+    Ok((client, VaultRef { namespace, vault: VaultId(choice.vault) }))
 }
 
 /// The same for a command that changes the vault.
@@ -129,9 +129,4 @@ pub(crate) fn only_one(id: NamespaceId, named: NamespaceId) -> Result<NamespaceI
     Err(Failure::usage(format!(
         "{id} is the number of a namespace and the name of namespace {named}: give id:{id} or name:{id}"
     )))
-}
-
-pub(crate) async fn vault(client: &Client, choice: &VaultChoice) -> Result<VaultRef, Failure> {
-    let namespace = namespace(client, &choice.namespace).await?;
-    Ok(VaultRef { namespace, vault: VaultId(choice.vault) })
 }

@@ -17,6 +17,7 @@ pub(crate) mod restore;
 pub(crate) mod survey;
 pub(crate) mod verified_get;
 pub(crate) mod verified_list;
+pub(crate) mod verified_namespace;
 pub(crate) mod watch;
 pub(crate) mod watch_changes;
 pub(crate) mod write;

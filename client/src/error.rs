@@ -180,6 +180,8 @@ pub enum ClientError {
     NoTrust,
     #[error("vault {0} does not exist, as the directory proves")]
     VaultAbsent(VaultRef),
+    #[error("namespace {0:?} does not exist, as the directory proves")]
+    NamespaceAbsent(String),
     #[error("the list has more than {max} items")]
     ListTooLong { max: usize },
     #[error("the checkpoint of vault {0} is being replaced by other readers too often")]

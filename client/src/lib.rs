@@ -13,12 +13,18 @@
 //!
 //! - [`Client::verified_get`], [`Client::verified_list`], [`Client::whole_verified_list`]
 //! - [`Client::receipt`], [`Client::key_history`], [`Client::extend_checkpoint`], [`Client::compare_checkpoints`]
+//! - [`Client::verified_namespace_id`], [`Client::verified_namespace_name`], [`Client::verified_system_entity`],
+//!   [`Client::verified_header`]
 //! - [`audit`], which replays a vault and compares its replicas
 //!
 //! All others trust the node that answers: [`Client::read`], [`Client::batch_read`], [`Client::check_relationship`],
 //! [`Client::list_entities`], [`Client::list_relationships`], [`Client::list_resources`], [`Client::tip`],
 //! [`Client::block`], [`Client::blocks`], [`Client::export`], watches, status, and the acknowledgement of a write until
 //! its receipt is fetched. They cost less, and one dishonest node is enough to falsify them.
+//!
+//! Proofs are bound to IDs. Resolve a name with [`Client::verified_namespace_id`] before a verified call:
+//! [`Client::namespace_by_name`] lets one node choose the namespace. Each result has its [`Query`], and a block header
+//! with the vault and the block time.
 //!
 //! Start from [`ClientConfig::verifying`]: it sets whom to trust and where to store checkpoints.
 
@@ -59,7 +65,8 @@ pub use config::{ClientConfig, ClientGuard, TrustSource};
 pub use error::{ClientError, RejectionCode, ServerError, VerificationError, WriteRejection};
 pub use ledger_proof::VerifiedAnswer as ProvedValues;
 pub use ledger_proof::{
-    SavedProof, SavedProofError, VerifiedItems, VerifiedProof, VerifiedTransaction, VerifiedValues,
+    Query, SavedProof, SavedProofError, VerifiedItems, VerifiedProof, VerifiedTransaction,
+    VerifiedValues,
 };
 pub use ledger_proto::convert::Consistency;
 pub use ledger_proto::convert::lists::ListSelector;

@@ -7,41 +7,31 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
-use crate::python::{damaged_files, honest_files};
+use crate::python::{crafted_files, damaged_files, honest_files};
 use crate::support::chain::{Cluster, bundle};
 use crate::support::{VAULT, start};
-use ledger_client::{SavedProof, VerifiedProof, write_bundle};
-use ledger_proof::{TimeRule, VerifiedBlock};
-use ledger_types::{Digest, StateKey, VaultRef};
+use ledger_client::{SavedProof, write_bundle};
+use ledger_proof::TimeRule;
+use ledger_types::StateKey;
 use serde_json::Value;
 
 /// Distance between the changed bytes; not a divisor of any field's length.
 const STRIDE: usize = 151;
 
-/// What both report of a proof that holds: vault, block, and the number of signers.
-type CheckResult = Option<(VaultRef, Digest, usize)>;
+/// What both report of a proof that holds.
+const FIELDS: [&str; 5] = ["query", "vault", "time", "block", "signers"];
 
-fn expected(bytes: &[u8]) -> CheckResult {
+fn expected(bytes: &[u8]) -> Option<[String; 5]> {
     let checked =
         SavedProof::decode(bytes).and_then(|proof| proof.verify(&bundle(), TimeRule::Any)).ok()?;
-    let found =
-        |vault, block: &VerifiedBlock| Some((vault, block.header.block_hash(), block.counted.keys));
-    match &checked {
-        VerifiedProof::Values(values) => found(values.vault, &values.proved.block),
-        VerifiedProof::Transaction(made) => found(made.vault, &made.proved.block),
-        VerifiedProof::List(list) => found(list.vault, &list.block),
-    }
+    let (header, signers) = (checked.block().header, checked.block().counted.keys);
+    let (query, vault) = (checked.query().to_string(), header.vault.to_string());
+    Some([query, vault, header.time(), header.block_hash().to_string(), signers.to_string()])
 }
 
-fn reported(report: &Value) -> CheckResult {
-    let text = |name: &str| report[name].as_str();
-    if text("refused").is_some() {
-        return None;
-    }
-    let (namespace, vault) = text("vault").unwrap().split_once('/').unwrap();
-    let vault = VaultRef::new(namespace.parse().unwrap(), vault.parse().unwrap());
-    let block = hex::decode(text("block").unwrap()).unwrap();
-    Some((vault, Digest::from_slice(&block).unwrap(), text("signers").unwrap().parse().unwrap()))
+fn reported(report: &Value) -> Option<[String; 5]> {
+    let text = |name: &str| report[name].as_str().unwrap_or("missing").to_owned();
+    report.get("refused").is_none().then(|| FIELDS.map(text))
 }
 
 #[tokio::test]
@@ -60,7 +50,7 @@ async fn browsers_check_proof_files_as_this_library_does() {
     cluster.vault.lock().commit(&[(StateKey::entity("config"), b"saved".to_vec())]);
     let keys = [StateKey::entity("config"), StateKey::by_resource("doc:1", "viewer", "user:a")];
     let honest = Box::pin(honest_files(&address, state.path(), &keys)).await;
-    let files = [honest.clone(), damaged_files(&honest, STRIDE)].concat();
+    let files = [honest.clone(), crafted_files(&cluster), damaged_files(&honest, STRIDE)].concat();
 
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut command = Command::new("node");
@@ -88,7 +78,7 @@ async fn browsers_check_proof_files_as_this_library_does() {
     assert!(refused > files.len() / 2 && refused <= files.len() - honest.len(), "{refused}");
     assert_eq!(
         (&reports[0]["vault"], &reports[0]["key"]),
-        (&VAULT.to_string().into(), &"doc:1#viewer@user:a".into())
+        (&VAULT.to_string().into(), &r#"relationship "doc:1#viewer@user:a""#.into())
     );
     assert_eq!(reports[0]["present"], "saved");
 }

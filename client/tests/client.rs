@@ -8,6 +8,7 @@ mod bulk;
 mod calls;
 mod lying_about_history;
 mod lying_server;
+mod namespace_names;
 mod pipeline;
 mod python;
 mod support;

@@ -14,8 +14,10 @@ use ledger_client::{
     Client, ListSelector, SavedProof, SavedProofError, TrustSource, VerifiedOptions, VerifiedProof,
     write_bundle,
 };
+use ledger_proof::saved_proof::{ListStep, Step, Subject};
 use ledger_proof::{
-    TimeRule, TransactionChoice, TrustBundle, VerifiedItem, VerifiedValue, transaction,
+    TimeRule, TransactionChoice, TrustBundle, VerifiedItem, VerifiedList, VerifiedValue,
+    transaction,
 };
 use ledger_types::{StateKey, VaultRef};
 
@@ -50,7 +52,14 @@ type FileReport = Option<Vec<String>>;
 fn rust_outcome(bytes: &[u8], bundle: &TrustBundle) -> FileReport {
     let checked: Result<_, SavedProofError> =
         SavedProof::decode(bytes).and_then(|proof| proof.verify(bundle, TimeRule::Any));
-    let lines = match checked.ok()? {
+    let checked = checked.ok()?;
+    let header = checked.block().header;
+    let heading = [
+        format!("query {}", checked.query()),
+        format!("vault {}", header.vault),
+        format!("block {} {}", header.height, header.time()),
+    ];
+    let lines: Vec<String> = match checked {
         VerifiedProof::Values(values) => {
             let answers = values.keys.iter().zip(&values.proved.values);
             answers
@@ -71,7 +80,7 @@ fn rust_outcome(bytes: &[u8], bundle: &TrustBundle) -> FileReport {
         }
     };
     // An empty value leaves nothing after the height.
-    Some(lines.into_iter().map(|line: String| line.trim_end().to_owned()).collect())
+    Some(heading.into_iter().chain(lines).map(|line| line.trim_end().to_owned()).collect())
 }
 
 fn shown(value: &VerifiedValue) -> String {
@@ -150,6 +159,35 @@ pub(crate) async fn honest_files(address: &str, state: &Path, keys: &[StateKey])
     proofs.iter().map(SavedProof::encode).collect()
 }
 
+/// Valid proofs about `_system` of keys and prefixes that no client would ask for. All are absent or empty.
+pub(crate) fn crafted_files(cluster: &Cluster) -> Vec<Vec<u8>> {
+    let queries: [&[u8]; 12] = [
+        b"\x01a\0b",
+        b"\x01\"\\\n\x1b\xd0\xb0\xf0\x9f\x99\x82",
+        b"\x01\xff\xe2\x82",
+        b"\x02",
+        b"\x02doc:",
+        b"\x02doc:1:",
+        b"\x02doc:1\0",
+        b"\x02d#1\0r@x\0u#@",
+        b"\x02d\0r\0u\0",
+        b"\x03u\0doc:",
+        b"\x03u\0d\0r",
+        b"\x00x",
+    ];
+    let (mut system, vault) = (cluster.system.lock(), VaultRef::SYSTEM);
+    let mut subjects = Vec::new();
+    for bytes in queries {
+        let keys = vec![StateKey::from_bytes(bytes).unwrap()];
+        subjects.push(Subject::Latest(Step { vault, read: system.read(&keys, None), keys }));
+        let (block, page) = (system.block_proof(None, None), system.page(bytes, None, None, 1));
+        let (first, prefix) = (VerifiedList { block, page }, bytes.to_vec());
+        let list = ListStep { vault, at_height: None, prefix, first, pages: Vec::new() };
+        subjects.push(Subject::List(list));
+    }
+    subjects.into_iter().map(|subject| SavedProof::new(Vec::new(), subject).encode()).collect()
+}
+
 /// Each file cut short, too long, and with single bits changed at this distance.
 pub(crate) fn damaged_files(honest: &[Vec<u8>], stride: usize) -> Vec<Vec<u8>> {
     let mut files = Vec::new();
@@ -176,21 +214,23 @@ async fn both_implementations_say_the_same_about_proof_files() {
     cluster.vault.lock().commit(&[(StateKey::entity("config"), b"saved".to_vec())]);
     let keys = [StateKey::entity("config"), StateKey::by_resource("doc:1", "viewer", "user:a")];
     let honest = Box::pin(honest_files(&address, state.path(), &keys)).await;
-    let mut files = honest.clone();
-    files.extend(damaged_files(&honest, STRIDE));
+    let crafted = crafted_files(&cluster);
+    assert!(crafted.iter().all(|file| rust_outcome(file, &bundle()).is_some()));
+    let files = [honest.clone(), crafted, damaged_files(&honest, STRIDE)].concat();
     let expected: Vec<FileReport> =
         files.iter().map(|file| rust_outcome(file, &bundle())).collect();
     let present = |value: &[u8], height: u64| {
         format!("{} present {height} {}", hex(keys[0].as_bytes()), hex(value))
     };
     let absent = format!("{} absent", hex(keys[1].as_bytes()));
-    assert_eq!(expected[0], Some(vec![present(b"saved", 2), absent.clone()]));
-    assert_eq!(expected[1].as_ref().unwrap().len(), 2);
-    assert!(expected[2].as_ref().unwrap()[0].starts_with("transaction 0200"), "{:?}", expected[2]);
+    let result = |number: usize| &expected[number].as_ref().unwrap()[3..];
+    assert_eq!(result(0), [present(b"saved", 2), absent.clone()]);
+    assert_eq!(result(1).len(), 2);
+    assert!(result(2)[0].starts_with("transaction 0200"), "{:?}", expected[2]);
     assert_eq!(expected[2], expected[3]);
-    assert_eq!(expected[4], Some(vec![present(b"{}", 1), absent]));
-    assert_eq!(expected[5], Some(vec!["list 01 1".to_owned(), present(b"saved", 2)]));
-    assert_eq!(expected[6], Some(vec!["list 016e6f6e65 0".to_owned()]));
+    assert_eq!(result(4), [present(b"{}", 1), absent]);
+    assert_eq!(result(5), ["list 01 1".to_owned(), present(b"saved", 2)]);
+    assert_eq!(result(6), ["list 016e6f6e65 0"]);
     assert!(expected.iter().filter(|outcome| outcome.is_none()).count() > files.len() / 2);
     let said = python_outcomes(&python, state.path(), &files);
     for (number, (said, expected)) in said.iter().zip(&expected).enumerate() {

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use ledger_client::{ClientConfig, ClientError, Consistency, Reason, TrustSource};
+use ledger_client::{ClientConfig, ClientError, Consistency, Reason, TrustSource, VerifiedOptions};
 use ledger_proto::method;
-use ledger_types::StateKey;
 use ledger_types::access::{AccessScope, Permission};
+use ledger_types::{NamespaceId, StateKey};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
 
@@ -230,6 +230,42 @@ async fn writers_keep_to_their_vault(cluster: &Cluster, own: VaultRef, other: Va
     }
 }
 
+/// `tenant`, and clients without a certificate, have a role on one vault of `acme`.
+async fn tenants_prove_only_their_own_name(
+    cluster: &Cluster,
+    admin: &Client,
+    tenant: &Client,
+    acme: NamespaceId,
+) {
+    let rival = admin.ensure_namespace("rival").await.unwrap();
+    assert_eq!(tenant.verified_namespace_id("acme").await.unwrap(), acme);
+    for name in ["rival", "unused"] {
+        assert_eq!(reason(tenant.verified_namespace_id(name).await), Reason::NotPermitted);
+    }
+    assert_eq!(reason(tenant.verified_namespace_name(rival).await), Reason::NotPermitted);
+    let (own, newest) = ("namespace-name/acme", VerifiedOptions::default());
+    let absent = format!("namespace/0{acme}");
+    for (keys, options) in [
+        (vec![own, "namespace-name/rival"], newest),
+        (vec![&absent], newest),
+        (vec![own], VerifiedOptions::at_height(1)),
+    ] {
+        let keys: Vec<_> = keys.into_iter().map(StateKey::entity).collect();
+        let read = tenant.verified_get(VaultRef::SYSTEM, &keys, options).await;
+        assert_eq!(reason(read), Reason::NotPermitted, "{keys:?}");
+    }
+    let tool = Tool::of(cluster);
+    for namespace in ["acme".to_owned(), acme.to_string()] {
+        let read = tool.json(&format!("--trust-on-first-use get -n {namespace} -v 1 --key a"));
+        assert_eq!(read["namespace_name"], "acme", "{read}");
+    }
+    // The name goes to another tenant.
+    admin.rename_namespace(acme, "renamed").await.unwrap();
+    admin.rename_namespace(rival, "acme").await.unwrap();
+    assert_eq!(tenant.verified_namespace_id("renamed").await.unwrap(), acme);
+    tool.refuses("get -n acme -v 1 --key a", 1, &["you have no role in it"]);
+}
+
 /// Clients with certificates verify answers, lose what is taken from them, and must come from a known authority.
 async fn certificates_say_who_comes(
     cluster: &Cluster,
@@ -258,9 +294,10 @@ async fn certificates_say_who_comes(
     let unread = reader.read(own, "a", Consistency::Eventual).await;
     assert_eq!(reason(unread), Reason::NotPermitted);
     // Who verifies needs some of the metadata, and gets no more of it.
-    let secret = [StateKey::entity("namespace/1")];
+    let secret = [StateKey::entity("sequence/namespace")];
     let unread = reader.verified_get(VaultRef::SYSTEM, &secret, Default::default()).await;
     assert_eq!(reason(unread), Reason::NotPermitted);
+    tenants_prove_only_their_own_name(cluster, &admin, &reader, other.namespace).await;
     let mut watch = reader.watch_blocks(other, 1);
     let heard = tokio::spawn(async move {
         loop {

@@ -81,6 +81,9 @@ async fn follows(tool: &Tool, client: &Client, vault: VaultRef) {
     .await
     .unwrap();
     assert_eq!(next_block.0["height"], written.height);
+    // A watch announces only blocks after those that were replayed for the last checkpoint.
+    assert_eq!(next_block.0["verdict"], "replayed");
+    assert!(next_block.0["block_time"].is_string(), "{}", next_block.0);
     kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
     let last = tokio::task::spawn_blocking(move || {
         std::iter::repeat_with(&mut next_block.1).find(|line| line["event"] == "report")

@@ -143,13 +143,10 @@ async fn snapshot_of_a_busy_cluster(folder: &Path) -> BTreeMap<VaultRef, Held> {
     tool.refuses("snapshot create backups/all.tar.gz", 1, &["already"]);
     tool.json("--trust-on-first-use trust export old.trust");
     let manifest = tool.json("--trust old.trust snapshot verify backups/all.tar.gz");
-    // One that is deleted while it is read is left out with the part that was there.
+    // A node that only claims a deletion cannot keep a vault out of a snapshot.
     points.set("blocks::deleted=return").await;
-    let made = tool.json("snapshot create backups/part.tar.gz");
+    tool.refuses("snapshot create backups/part.tar.gz", 1, &["is not deleted"]);
     points.set("").await;
-    let part = vaults_of(&tool.json("snapshot verify backups/part.tar.gz"));
-    assert_eq!(made["vaults"], part.len());
-    assert!(!part.is_empty() && part.iter().all(|(vault, _)| *vault != vaults[2]), "{part:?}");
     let mut all = BTreeMap::new();
     for (vault, blocks) in vaults_of(&manifest) {
         let at_height = Some(blocks - 1).filter(|height| *height > 0);
@@ -158,7 +155,23 @@ async fn snapshot_of_a_busy_cluster(folder: &Path) -> BTreeMap<VaultRef, Held> {
     // Besides one key for each write, there is one that all of them change.
     let seen = all[&vaults[1]].0.len() as u64 - 1;
     assert!(seen >= before, "{seen} of {before} acknowledged writes are in the snapshot");
+    vault_deleted_while_read_is_left_out(&tool, &client, vaults[2]).await;
     all
+}
+
+/// The snapshot goes to a pipe, which holds the tool in the middle of the large vault until that is deleted.
+async fn vault_deleted_while_read_is_left_out(tool: &Tool, client: &Client, large: VaultRef) {
+    let mut command = tool.command("snapshot create -");
+    let mut create = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut pipe = create.stdout.take().unwrap();
+    let mut bytes = vec![0; LARGE * LARGE_BYTES / 4];
+    tokio::task::block_in_place(|| pipe.read_exact(&mut bytes)).unwrap();
+    client.delete_vault(large).await.unwrap();
+    tokio::task::block_in_place(|| pipe.read_to_end(&mut bytes)).unwrap();
+    assert!(create.wait().unwrap().success());
+    std::fs::write(tool.folder.join("backups/part.tar.gz"), bytes).unwrap();
+    let part = vaults_of(&tool.json("snapshot verify backups/part.tar.gz"));
+    assert!(!part.is_empty() && part.iter().all(|(vault, _)| *vault != large), "{part:?}");
 }
 
 /// Starts a restore, and kills the tool as soon as `look` sees something in the middle of it.

@@ -144,11 +144,15 @@ fn resources_and_deletions(tool: &Tool) {
     let proved = tool.says(ask);
     let lines: Vec<&str> = proved.lines().collect();
     assert_eq!(lines[..2], ["doc:1", "doc:2"]);
-    assert!(lines[2].starts_with("verified: all 2 of vault"), "{proved}");
-    assert_eq!(tool.says(&format!("{ask} --limit 1")), "doc:1\n");
+    assert!(lines[2].starts_with("verified: all 2 resources of the "), "{proved}");
+    let proved = tool.says(&format!("{ask} --limit 1"));
+    assert!(proved.starts_with("doc:1\nverified: only the first 1 "), "{proved}");
     let ask = "list relationships -n short-lived -v 1 --subject user:ann --relation editor";
     let proved = tool.says(ask);
-    assert!(proved.starts_with("doc:1#editor@user:ann\nverified: all 1 of vault"), "{proved}");
+    assert!(
+        proved.starts_with("doc:1#editor@user:ann\nverified: all 1 relationships "),
+        "{proved}"
+    );
     tool.refuses("namespace delete short-lived --yes", 1, &["NAMESPACE_NOT_EMPTY"]);
     let checked = tool.json("vault check-integrity -n short-lived -v 1 --full");
     let checked = checked.as_array().unwrap();
@@ -163,6 +167,7 @@ fn resources_and_deletions(tool: &Tool) {
     assert_eq!(listed[0]["status"], "deleted");
     tool.says("namespace delete short-lived --yes");
     tool.refuses("namespace get short-lived", 1, &["NAMESPACE_NOT_FOUND"]);
+    tool.refuses("get -n never-there --key a", 1, &["does not exist, as the directory proves"]);
 }
 
 /// Receipts, checkpoints, lists and histories with proofs, and saved ones verified without a cluster.
@@ -173,7 +178,7 @@ fn the_past_is_proved(tool: &Tool) {
     let ask = format!("receipt {place} --height {height} --tx {tx} --save-proof write.proof");
     let receipt = tool.json(&ask);
     assert_eq!((&receipt["tx_id"], &receipt["index"]), (&written["tx_id"], &0.into()));
-    assert_eq!(receipt["operations"][0], "set colour (4 bytes): updated");
+    assert_eq!(receipt["operations"][0], r#"set entity "colour" (4 bytes): updated"#);
     let said = tool.fails(&format!("receipt {place} --height {height} --index 1"), 1);
     assert!(said.contains("TRANSACTION_NOT_FOUND"), "{said}");
     let checkpoint = tool.json(&format!("checkpoint {place} --save-note vault.note"));
@@ -201,7 +206,7 @@ fn the_past_is_proved(tool: &Tool) {
     a_deleted_key_has_a_history(tool, place);
     let offline = Tool::offline(&tool.folder);
     let said = offline.says("--trust cluster.trust verify write.proof");
-    assert!(said.contains(tx) && said.contains("set colour"), "{said}");
+    assert!(said.contains(tx) && said.contains(r#"set entity "colour""#), "{said}");
     let said = offline.says("--trust cluster.trust verify list.proof");
     assert!(said.contains("colour\tgrey"), "{said}");
 }
@@ -215,7 +220,8 @@ fn a_deleted_key_has_a_history(tool: &Tool, place: &str) {
     tool.says(&format!("put {place} {GRANT}"));
     let history = tool.says(&format!("history {place} --key taste --linearizable"));
     let lines: Vec<&str> = history.lines().collect();
-    assert_eq!(lines[0], format!("block {deleted}\tabsent"), "{history}");
+    let is_removal = lines[0].starts_with(&format!("block {deleted}\t"));
+    assert!(is_removal && lines[0].ends_with("Z\tabsent"), "{history}");
     assert!(lines[1].ends_with("\tsour") && lines[2].ends_with("\tsweet"), "{history}");
     assert!(lines[3].contains("created the key"), "{history}");
     tool.says(&format!("delete {place} {GRANT}"));
@@ -223,7 +229,11 @@ fn a_deleted_key_has_a_history(tool: &Tool, place: &str) {
     assert!(history.lines().nth(1).unwrap().ends_with("\tpresent"), "{history}");
     tool.says(&format!("put {place} {GRANT}"));
     let history = tool.says(&format!("history {place} --key never --linearizable"));
-    assert_eq!(history, "verified: there is no such key\n");
+    assert!(history.starts_with(r#"verified: history of entity "never" in vault"#), "{history}");
+    assert!(
+        history.contains("no such key at this block; not verified: a node reports"),
+        "{history}"
+    );
 }
 
 /// A saved proof is verified without a cluster, and a modified one is refused with its own exit code.

@@ -109,7 +109,9 @@ async fn a_browser_checks_a_proof(browser: &Browser, address: SocketAddr, vault:
     assert_eq!(browser.run("return document.images.length"), 1, "a name became an image");
     // The first vault is checked unasked.
     let proved = browser.shows("#outcome", "Verified by your browser").await;
-    assert!(proved.contains(&format!("of {HOSTILE_NAME}/{}", vault.vault)), "{proved}");
+    // The name is the node's word, so it is no part of the result.
+    assert!(proved.contains(&format!("Vault\n{vault}\n")), "{proved}");
+    assert!(!proved.contains(HOSTILE_NAME), "{proved}");
     browser.click("#forge");
     browser.shows("#outcome", "Refused: ").await;
     browser.click("#check button");
@@ -140,6 +142,15 @@ async fn a_browser_checks_files(
     browser.shows("#source", "the keys in cluster.trust").await;
     browser.choose("#proof-file", &proof);
     browser.shows("#outcome", STORED).await;
+    let list = trust.with_file_name("list.proof");
+    let read = format!("list relationships -n {namespace} -v {vault} --resource doc:other -o json");
+    let files =
+        format!("--trust {trust_path} --state-dir {path}.state --save-proof {}", list.display());
+    let summary = operator.says(&format!("ledger-admin {read} {files}"), 0);
+    let summary: Value = serde_json::from_str(&summary).unwrap();
+    browser.choose("#proof-file", &list);
+    let shown = browser.shows("#outcome", r#"relationships with resource "doc:other""#).await;
+    assert!(shown.contains(summary["block_time"].as_str().unwrap()), "{shown}");
     // A proof is no trust file.
     browser.choose("#trust-file", &proof);
     browser.shows("#outcome", "Nothing was checked: the trust file is malformed").await;

@@ -391,6 +391,7 @@ async fn an_expired_grant_in_an_idle_vault_is_shown_as_none() {
     cluster.vault.lock().commit_until(&[entity("grant", b"yes")], over);
     cluster.serve(&scene.node);
     let shown = scene.says("get --key grant");
+    let over = ledger_proof::display::rfc3339(over);
     assert!(shown.starts_with(&format!("grant\tabsent (expired at {over})\n")), "{shown}");
     let listed = scene.says("list entities --prefix grant");
     assert!(listed.starts_with("verified: all 0"), "{listed}");

@@ -15,7 +15,9 @@ use ledger_proof::system_entity::{
     CLUSTER_KEY, ClusterEntity, NamespaceEntity, SequenceEntity, SystemEntity, VaultEntity,
     namespace_key, sequence_key, vault_key,
 };
-use ledger_proof::{DecodeError, Reader, SavedBlock, TimeRule, TrustBundle, VerifiedValue};
+use ledger_proof::{
+    BlockHeader, DecodeError, Reader, SavedBlock, TimeRule, TrustBundle, VerifiedValue,
+};
 use ledger_types::{StateKey, VaultRef};
 use thiserror::Error;
 
@@ -97,6 +99,8 @@ pub(crate) struct Snapshot {
     pub(crate) bundle: TrustBundle,
     /// Length of each vault's largest block in bytes, in the form in which it is sent.
     pub(crate) largest_blocks: BTreeMap<VaultRef, usize>,
+    /// Header of each vault's last block.
+    pub(crate) last_headers: BTreeMap<VaultRef, BlockHeader>,
 }
 
 type Archive = tar::Archive<GzDecoder<BufReader<File>>>;
@@ -183,7 +187,7 @@ impl Files<'_> {
         let values = proved(&proof, &bundle, &keys, CLUSTER)?;
         let cluster: ClusterEntity = entity(&values, 0, CLUSTER)?;
         let SequenceEntity { next: next_namespace } = entity(&values, 1, CLUSTER)?;
-        let mut largest_blocks = BTreeMap::new();
+        let (mut largest_blocks, mut last_headers) = (BTreeMap::new(), BTreeMap::new());
         let (mut vaults, mut last) = (Vec::new(), None);
         let written = loop {
             let (name, bytes) = self.next()?;
@@ -199,6 +203,10 @@ impl Files<'_> {
             let mut follow = |part: Part| {
                 if let (Some(lineage), Part::Blocks(blocks)) = (&mut lineage, &part) {
                     blocks.iter().for_each(|(_, block)| lineage.follow(block));
+                }
+                if let Part::Blocks(blocks) = &part {
+                    last_headers
+                        .extend(blocks.last().map(|(_, one)| (one.header.vault, one.header)));
                 }
                 take(part)
             };
@@ -225,7 +233,7 @@ impl Files<'_> {
         if self.entries.next().is_some() {
             return Err(Fault::Damaged("a file follows the manifest".to_owned()));
         }
-        Ok(Snapshot { manifest, bundle, largest_blocks })
+        Ok(Snapshot { manifest, bundle, largest_blocks, last_headers })
     }
 
     /// Reads a vault; `None` if it was deleted before all of it was written.

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use clap::Args;
 use ledger_client::audit::{Audit, AuditOutcome, Progress};
-use ledger_client::{BlockWatch, Client};
+use ledger_client::{BlockWatch, Client, ClientError};
+use ledger_proof::BlockHeader;
+use ledger_types::{VaultId, VaultRef};
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
@@ -15,8 +17,10 @@ use tokio::time::Instant;
 use crate::args::{GlobalOptions, VaultChoice};
 use crate::commands::audit_report::{Times, finding_json, obstacle_json, report_json, show};
 use crate::failure::Failure;
+use crate::names::{self, NamespaceChoice};
 use crate::progress_display::ProgressDisplay;
-use crate::{names, session, stdio};
+use crate::verified::{self, ResolveError};
+use crate::{session, stdio};
 
 /// Shortest pause after a watch failed to open.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -49,12 +53,23 @@ pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Resul
     let mut end = End::new()?;
     // An unreachable cluster is a result of the audit and must not end it here.
     let client = Client::unconnected(session::config(global))?;
-    let vault = session::vault(&client, &options.vault).await;
-    let vault = vault.map_err(Failure::unavailable)?;
+    let namespace = verified::namespace(&client, &options.vault.namespace).await;
+    let (id, namespace_name, lookup_error) = match namespace {
+        Ok(verified::Namespace { id, name }) => (id, name, None),
+        Err(ResolveError::Argument(failure)) => return Err(failure),
+        Err(ResolveError::Lookup(error)) => match names::namespace(&options.vault.namespace) {
+            // The number names a vault for the report.
+            NamespaceChoice::Either(id) => (id, None, Some(error)),
+            _ => return Err(lookup_failure(error)),
+        },
+    };
+    let vault = VaultRef { namespace: id, vault: VaultId(options.vault.vault) };
     let audit_options =
         ledger_client::audit::AuditOptions { all_blocks: !options.quick, values: options.values };
     let mut audit = Audit::new(client.clone(), vault, audit_options);
-    if options.follow {
+    if let Some(error) = lookup_error {
+        audit.fail(&error);
+    } else if options.follow {
         follow(&mut audit, &client, options, &mut end).await;
     } else {
         let display = ProgressDisplay::without_end("reading the signed checkpoint");
@@ -68,7 +83,7 @@ pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Resul
         }
     }
     let times = Times { started, ended: names::unix_time()?.as_secs() };
-    let report = report_json(&mut audit, times);
+    let report = report_json(&mut audit, times, namespace_name.as_deref());
     if let Some(path) = &options.report {
         std::fs::write(path, format!("{report:#}\n"))
             .map_err(|error| Failure::file(path, &error))?;
@@ -78,6 +93,14 @@ pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Resul
         false => show(global.format(), &audit, &report),
     }
     ended(&audit)
+}
+
+/// The exit code of an audit whose namespace could not be resolved.
+fn lookup_failure(error: ClientError) -> Failure {
+    match AuditOutcome::of_error(&error) {
+        AuditOutcome::Tampered => Failure::refused(error),
+        _ => Failure::unavailable(Failure::from(error).message()),
+    }
 }
 
 /// The exit code of the audit's result.
@@ -176,16 +199,32 @@ impl ReportLog {
             self.line(json!({ "event": "unavailable", "obstacle": obstacle_json(obstacle) }));
         }
         let blocks = audit.replayed().blocks;
-        let outcome = audit.outcome().name();
-        self.line(json!({ "event": "compared", "blocks": blocks, "verdict": outcome }));
+        self.line(json!({
+            "event": "compared",
+            "vault": audit.vault().to_string(),
+            "blocks": blocks,
+            "height": audit.signed_header().map(|header| header.height),
+            "block_time": audit.signed_header().map(BlockHeader::time),
+            "verdict": audit.outcome().name(),
+        }));
     }
 
     fn block(&mut self, audit: &Audit, height: u64, hash: &str) {
         self.findings(audit);
-        let outcome = audit.outcome().name();
-        self.line(
-            json!({ "event": "block", "height": height, "block_hash": hash, "verdict": outcome }),
-        );
+        let outcome = match audit.outcome() {
+            // One node can invent a block that replays. Only the next checkpoint rules that out.
+            AuditOutcome::Verified => "replayed",
+            outcome => outcome.name(),
+        };
+        let header = audit.replayed_header().filter(|header| header.height == height);
+        self.line(json!({
+            "event": "block",
+            "vault": audit.vault().to_string(),
+            "height": height,
+            "block_hash": hash,
+            "block_time": header.map(BlockHeader::time),
+            "verdict": outcome,
+        }));
     }
 }
 

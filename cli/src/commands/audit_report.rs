@@ -1,11 +1,11 @@
 //! The report of an audit, as JSON and for people. `docs/client/verification.md` describes its fields.
 
 use ledger_client::audit::{Audit, AuditFinding, Obstacle, ReplicaReport, Signer};
-use ledger_proof::Recovery;
+use ledger_proof::{BlockHeader, Recovery};
 use serde_json::{Value, json};
 
 use crate::output::{self, Format};
-use crate::stdio;
+use crate::{stdio, verified};
 
 /// Version of the report format.
 const FORM: u32 = 1;
@@ -17,7 +17,7 @@ pub(crate) struct Times {
     pub(crate) ended: u64,
 }
 
-pub(crate) fn report_json(audit: &mut Audit, times: Times) -> Value {
+pub(crate) fn report_json(audit: &mut Audit, times: Times, namespace_name: Option<&str>) -> Value {
     let replayed = audit.replayed();
     let checkpoint = audit.checkpoint().map(|checkpoint| {
         json!({
@@ -32,7 +32,11 @@ pub(crate) fn report_json(audit: &mut Audit, times: Times) -> Value {
         "form": FORM,
         "version": env!("CARGO_PKG_VERSION"),
         "verdict": audit.outcome().name(),
+        "query": "replay of all blocks",
         "vault": audit.vault().to_string(),
+        "namespace_name": namespace_name,
+        "height": audit.signed_header().map(|header| header.height),
+        "block_time": audit.signed_header().map(BlockHeader::time),
         "started": times.started,
         "ended": times.ended,
         "bundle": audit.bundle_sequence(),
@@ -124,7 +128,10 @@ pub(crate) fn show(format: Format, audit: &Audit, report: &Value) {
     let replayed = &report["replayed"];
     let facts = [
         ("verdict", text(&report["verdict"])),
-        ("vault", text(&report["vault"])),
+        ("query", text(&report["query"])),
+        ("vault", verified::vault_text(audit.vault(), report["namespace_name"].as_str())),
+        ("block", text(&report["height"])),
+        ("block time", text(&report["block_time"])),
         ("trust bundle", text(&report["bundle"])),
         ("checkpoint", text(&report["checkpoint"]["size"])),
         ("blocks", text(&replayed["blocks"])),

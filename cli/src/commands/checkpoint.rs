@@ -6,9 +6,10 @@ use clap::Args;
 use serde_json::json;
 
 use crate::args::{GlobalOptions, VaultChoice};
-use crate::commands::get::{age, needed};
 use crate::failure::Failure;
-use crate::{output, session};
+use crate::{output, verified};
+
+const QUERY: &str = "newest checkpoint";
 
 #[derive(Args, Debug)]
 pub(crate) struct CheckpointOptions {
@@ -24,15 +25,22 @@ pub(crate) async fn run(
     options: &CheckpointOptions,
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
-    let (client, vault) = session::open(global, &options.vault).await?;
+    let session = verified::open(global, &options.vault).await?;
+    let (client, vault) = (&session.client, session.vault);
     let checked = client.extend_checkpoint(vault).await?;
     let checkpoint = &checked.checkpoint;
+    let height = checkpoint.size.saturating_sub(1);
+    let block_time = client.verified_header(vault, height).await?.map(|header| header.time());
     if let Some(path) = &options.save_note {
         std::fs::write(path, &checkpoint.note).map_err(|error| Failure::file(path, &error))?;
     }
-    let bundle = client.trust_bundle().await?;
-    let rule = needed(&bundle);
+    let context = session.context().await?;
     let json = json!({
+        "query": QUERY,
+        "vault": vault.to_string(),
+        "namespace_name": context.namespace_name,
+        "height": height,
+        "block_time": block_time,
         "origin": checkpoint.origin.to_string(),
         "size": checkpoint.size,
         "root": checkpoint.root.to_string(),
@@ -45,14 +53,16 @@ pub(crate) async fn run(
         Some(size) => format!("the {size} blocks known before"),
         None => "nothing: this is the first one known".to_owned(),
     };
-    let verified =
-        format!("{} voters signed ({rule}), {}", checked.signers, age(checked.signed_at));
     let facts = [
+        ("query", QUERY.to_owned()),
+        ("vault", verified::vault_text(vault, context.namespace_name.as_deref())),
+        ("block", height.to_string()),
+        ("block time", block_time.unwrap_or_else(|| "unknown".to_owned())),
         ("origin", checkpoint.origin.to_string()),
         ("blocks", checkpoint.size.to_string()),
         ("root", checkpoint.root.to_string()),
         ("extends", extends),
-        ("verified", verified),
+        ("verified", context.signatures(checked.signers, checked.signed_at)),
     ];
     output::facts(global.format(), &facts, &json);
     Ok(())

@@ -1,21 +1,22 @@
 //! `get`: verified reads, and unverified ones on request.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use ledger_client::{
-    Client, ListOptions, ProvedValues, Relationship, RelationshipFilter, SavedProof,
-    VerifiedOptions, VerifiedValues,
+    ListOptions, ProvedValues, Relationship, RelationshipFilter, SavedProof, VerifiedOptions,
+    VerifiedValues,
 };
-use ledger_proof::{Threshold, TrustBundle, VerifiedValue};
-use ledger_types::{StateKey, VaultRef, check_client_string};
+use ledger_proof::VerifiedValue;
+use ledger_proof::display::rfc3339;
+use ledger_types::{StateKey, check_client_string};
 use serde_json::{Value, json};
 
 use crate::args::{GlobalOptions, RelationshipParts, VaultChoice};
 use crate::commands::put::given;
 use crate::failure::Failure;
 use crate::output::Format;
+use crate::verified::{self, Context};
 use crate::{names, output, session, stdio};
 
 #[derive(Args, Debug)]
@@ -52,22 +53,21 @@ pub(crate) async fn run(options: &GetOptions, global: &GlobalOptions) -> Result<
     if relationships.is_empty() && options.keys.is_empty() {
         return Err(Failure::failed("give --key, or relationships"));
     }
-    let (client, vault) = session::open(global, &options.vault).await?;
     if options.unverified {
-        return unverified(options, global, &client, vault, &relationships).await;
+        return unverified(options, global, &relationships).await;
     }
     let keys = state_keys(&relationships, &options.keys)?;
+    let session = verified::open(global, &options.vault).await?;
     let consistency = session::consistency(options.linearizable);
     let min_height = options.min_height.unwrap_or(0);
     let wanted = VerifiedOptions { consistency, min_height, at_height: options.at_height };
-    let answer = client.verified_get(vault, &keys, wanted).await?;
+    let answer = session.client.verified_get(session.vault, &keys, wanted).await?;
     if let Some(path) = &options.save_proof {
         save(&answer.saved_proof(), path)?;
     }
-    let bundle = client.trust_bundle().await?;
-    let at_height = options.at_height;
+    let (vault, at_height) = (session.vault, options.at_height);
     let checked = VerifiedValues { vault, keys, at_height, proved: answer.proved };
-    show(global.format(), &checked, &needed(&bundle));
+    show(global.format(), &checked, &session.context().await?);
     Ok(())
 }
 
@@ -100,10 +100,9 @@ pub(crate) fn state_keys(
 async fn unverified(
     options: &GetOptions,
     global: &GlobalOptions,
-    client: &Client,
-    vault: VaultRef,
     relationships: &[Relationship],
 ) -> Result<(), Failure> {
+    let (client, vault) = session::open(global, &options.vault).await?;
     let consistency = session::consistency(options.linearizable);
     for relationship in relationships {
         let filter = RelationshipFilter {
@@ -133,71 +132,30 @@ async fn unverified(
     Ok(())
 }
 
-/// Shows the values of a verified proof, and which signatures it has.
-pub(crate) fn show(format: Format, checked: &VerifiedValues, rule: &str) {
+/// Shows the values of a verified proof, and its summary.
+pub(crate) fn show(format: Format, checked: &VerifiedValues, context: &Context) {
     let ProvedValues { block, values } = &checked.proved;
-    let items: Vec<(String, &VerifiedValue)> =
-        checked.keys.iter().map(|key| key_name(key.as_bytes())).zip(values).collect();
-    let json = json!({
-        "vault": checked.vault.to_string(),
-        "height": block.header.height,
-        "block_hash": block.header.block_hash().to_string(),
-        "state_root": block.header.state_root.to_string(),
-        "checkpoint_size": block.checkpoint.size,
-        "checkpoint_root": block.checkpoint.root.to_string(),
-        "signers": block.counted.keys,
-        "signed_at": block.counted.oldest_time,
-        "verified": true,
-        "items": items.iter().map(|(name, value)| item_json(name, value)).collect::<Vec<_>>(),
-    });
-    let line = |(name, value): (String, &VerifiedValue)| {
-        let text = match value {
-            VerifiedValue::Present { value, .. } if value.is_empty() => "present".to_owned(),
-            VerifiedValue::Present { value, .. } => output::value_text(value).into_owned(),
-            VerifiedValue::Expired { record } => {
-                format!("absent (expired at {})", record.expires_at)
-            }
-            VerifiedValue::Absent => "absent".to_owned(),
-        };
-        vec![name, text]
-    };
-    let mut lines: Vec<Vec<String>> = items.into_iter().map(line).collect();
-    lines.push(vec![format!(
-        "verified: vault {} at block {}, {} of its voters signed ({rule}), {}",
-        checked.vault,
-        block.header.height,
-        block.counted.keys,
-        age(block.counted.oldest_time),
-    )]);
+    let query = checked.query().to_string();
+    let items = || checked.keys.iter().zip(values);
+    let mut json = context.json(&query, block);
+    json["items"] = items().map(|(key, value)| item_json(key, value)).collect();
+    let mut lines: Vec<Vec<String>> = items().map(|(key, value)| item_row(key, value)).collect();
+    lines.push(vec![context.summary(&query, block)]);
     output::lines(format, &lines, &json);
 }
 
-/// The bundle's threshold as text.
-pub(crate) fn needed(bundle: &TrustBundle) -> String {
-    match bundle.threshold {
-        Threshold::Majority => "a majority is needed".to_owned(),
-        Threshold::Fixed(count) => format!("{count} needed"),
-    }
+fn item_row(key: &StateKey, value: &VerifiedValue) -> Vec<String> {
+    let text = match value {
+        VerifiedValue::Present { value, .. } => verified::value_cell(value),
+        VerifiedValue::Expired { record } => {
+            format!("absent (expired at {})", rfc3339(record.expires_at))
+        }
+        VerifiedValue::Absent => "absent".to_owned(),
+    };
+    vec![verified::name_cell(&verified::key_name(key.as_bytes())), text]
 }
 
-/// How long ago something was signed.
-pub(crate) fn age(unix_seconds: u64) -> String {
-    let signed = UNIX_EPOCH + Duration::from_secs(unix_seconds);
-    match signed.elapsed() {
-        Ok(age) => format!("{} s ago", age.as_secs()),
-        Err(_) => "just now".to_owned(),
-    }
-}
-
-/// A state key as it is written on the command line.
-pub(crate) fn key_name(bytes: &[u8]) -> String {
-    if let Some((resource, relation, subject)) = StateKey::as_relationship(bytes) {
-        return names::relationship_text(resource, relation, subject);
-    }
-    StateKey::as_entity(bytes).map_or_else(|| format!("0x{}", hex::encode(bytes)), str::to_owned)
-}
-
-fn item_json(name: &str, value: &VerifiedValue) -> Value {
+fn item_json(key: &StateKey, value: &VerifiedValue) -> Value {
     let (state, mut json) = match value {
         VerifiedValue::Present { record, value } => {
             let mut json = output::value_json(value);
@@ -211,7 +169,7 @@ fn item_json(name: &str, value: &VerifiedValue) -> Value {
         }
         VerifiedValue::Absent => ("absent", json!({})),
     };
-    json["key"] = json!(name);
+    verified::add_key(&mut json, key.as_bytes());
     json["state"] = json!(state);
     json
 }

@@ -1,25 +1,27 @@
 //! `history`: the versions of a key, each verified, newest first.
 //!
-//! Owns how far back to search for a removed key. Unproved answers of nodes only say where to look; they are never
-//! shown.
+//! Owns how far back to search for a removed key. Unproved answers of nodes only say where to look. Where the output
+//! depends on one, it says so.
 
 use clap::Args;
 use ledger_client::{
-    ChangeNotice, ChangeOptions, Client, HistoryEnd, KeyHistory, KeyVersion, Reason, Relationship,
-    VerifiedOptions,
+    ChangeNotice, ChangeOptions, Client, ClientError, HistoryEnd, KeyHistory, KeyVersion, Reason,
+    Relationship, VerifiedOptions,
 };
+use ledger_proof::BlockHeader;
+use ledger_proof::display::{self, rfc3339};
 use ledger_proto::v1;
 use ledger_proto::v1::change::Key;
 use ledger_proto::v1::change_filter::Of;
 use ledger_types::{StateKey, VaultRef};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::args::{GlobalOptions, RelationshipParts, VaultChoice};
 use crate::commands::get::state_keys;
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::progress_display::ProgressDisplay;
-use crate::{names, output, session};
+use crate::{names, output, session, verified};
 
 #[derive(Args, Debug)]
 pub(crate) struct HistoryOptions {
@@ -52,46 +54,97 @@ pub(crate) async fn run(options: &HistoryOptions, global: &GlobalOptions) -> Res
     let keys = state_keys(&relationships, &names)?;
     let [key]: [StateKey; 1] =
         keys.try_into().map_err(|_| Failure::failed("give --key, or one relationship"))?;
-    let (client, vault) = session::open(global, &options.vault).await?;
+    let session = verified::open(global, &options.vault).await?;
+    let (client, vault) = (&session.client, session.vault);
     let consistency = session::consistency(options.linearizable);
     let from = VerifiedOptions { consistency, min_height: 0, at_height: options.at_height };
-    let mut history = client.key_history(vault, &key, options.limit, from).await?;
-    let mut gone = Removal::No;
-    if history.versions.is_empty() && history.end == HistoryEnd::Absent {
-        let display = ProgressDisplay::without_end("looking for the block that removed it");
-        let lookup = last_removal(&client, vault, &key, options.at_height.unwrap_or(u64::MAX));
-        gone = match tokio::time::timeout(global.deadline, lookup).await {
-            Ok(Ok(Some(height))) => Removal::Since(height),
-            Ok(Ok(None)) => Removal::Never,
-            Ok(Err(_)) | Err(_) => Removal::Unknown,
-        };
-        drop(display);
-        if let Removal::Since(height) = gone {
-            history = before_removal(&client, vault, &key, (height, options.limit)).await?;
-            let json = json!({ "removed_height": height });
-            output::line(global.format(), &[&*format!("block {height}"), "absent"], &json);
+    let history = client.key_history(vault, &key, options.limit, from).await?;
+    let removal = match history.end {
+        HistoryEnd::Absent => Some(find_removal(client, &history, options, global).await?),
+        _ => None,
+    };
+    let format = global.format();
+    let versions = match &removal {
+        Some(Removal::Proved { header, before }) => {
+            let json = json!({ "removed_height": header.height });
+            show_row(format, header.height, Some(header), "absent", json);
+            &before.versions
         }
-    }
-    for version in &history.versions {
-        show(global.format(), version);
-    }
-    let end = end_text(&history.end, gone);
-    let json = json!({ "versions": history.versions.len(), "end": end });
-    output::line(global.format(), &[format!("verified: {end}")], &json);
+        _ => &history.versions,
+    };
+    versions.iter().for_each(|version| show(format, version));
+    let end = removal.as_ref().map_or_else(|| end_text(&history.end), Removal::text);
+    let query = format!("history of {}", display::key(history.key.as_bytes()));
+    let context = session.context().await?;
+    let mut json = context.json(&query, &history.block);
+    json["versions"] = json!(versions.len());
+    json["end"] = json!(end);
+    output::line(format, &[format!("{}; {end}", context.summary(&query, &history.block))], &json);
     Ok(())
 }
 
-/// What is known about an absent key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The past of a key that is proved absent.
 enum Removal {
-    /// It is present.
-    No,
-    /// The block of this height removed it.
-    Since(u64),
-    /// No block ever changed it.
+    /// This block removed it. That no later block changed it is a node's word.
+    Proved { header: Box<BlockHeader>, before: Box<KeyHistory> },
+    /// A node reports a removal at this height, but no proof of it.
+    NotKept(u64),
+    /// A node reports that no block ever removed it.
     Never,
     /// The search did not finish in time.
     Unknown,
+}
+
+impl Removal {
+    fn text(&self) -> String {
+        let past = match self {
+            Removal::Proved { before, .. } => {
+                let end = end_text(&before.end);
+                format!("{end}; not verified: a node reports that this removal was the last")
+            }
+            Removal::NotKept(height) => {
+                format!("not verified: a node reports a removal in block {height}, no longer kept")
+            }
+            Removal::Never => "not verified: a node reports that it never existed".to_owned(),
+            Removal::Unknown => "--at-height looks at an earlier block".to_owned(),
+        };
+        format!("there is no such key at this block; {past}")
+    }
+}
+
+/// Searches for the block that removed the key of an empty history, and proves the versions before it. Errors: the key
+/// was present after the reported block, or absent before it.
+async fn find_removal(
+    client: &Client,
+    absent: &KeyHistory,
+    options: &HistoryOptions,
+    global: &GlobalOptions,
+) -> Result<Removal, Failure> {
+    let (key, BlockHeader { vault, height: height_max, .. }) = (&absent.key, absent.block.header);
+    let _display = ProgressDisplay::without_end("looking for the block that removed it");
+    let lookup = last_removal(client, vault, key, height_max);
+    let height = match tokio::time::timeout(global.deadline, lookup).await {
+        Ok(Ok(Some(height))) => height,
+        Ok(Ok(None)) => return Ok(Removal::Never),
+        Ok(Err(_)) | Err(_) => return Ok(Removal::Unknown),
+    };
+    let at = VerifiedOptions::at_height;
+    let proofs = async {
+        let after = client.key_history(vault, key, 0, at(height)).await?;
+        let before = client.key_history(vault, key, options.limit, at(height.saturating_sub(1)));
+        Ok::<_, ClientError>((after, before.await?))
+    };
+    let (after, before) = match proofs.await {
+        Err(error) if error.reason() == Some(&Reason::HeightUnavailable) => {
+            return Ok(Removal::NotKept(height));
+        }
+        proved => proved?,
+    };
+    if after.end != HistoryEnd::Absent || before.end == HistoryEnd::Absent {
+        let problem = format!("block {height} did not remove the key, as a node reported");
+        return Err(Failure::refused(problem));
+    }
+    Ok(Removal::Proved { header: Box::new(after.block.header), before: Box::new(before) })
 }
 
 /// The last block up to a height that removed the key, as reported by a node without proof; `None` if no block did.
@@ -146,54 +199,42 @@ fn removes(change: &v1::Change, key: &StateKey) -> bool {
     changed == *key && matches!(change.kind(), v1::ChangeKind::Deleted | v1::ChangeKind::Expired)
 }
 
-/// The versions before the block that removed the key. Errors: the key was present after that block, or absent before
-/// it.
-async fn before_removal(
-    client: &Client,
-    vault: VaultRef,
-    key: &StateKey,
-    (height, limit): (u64, usize),
-) -> Result<KeyHistory, Failure> {
-    let after = client.key_history(vault, key, 1, VerifiedOptions::at_height(height)).await;
-    if after.as_ref().is_err_and(|error| error.reason() == Some(&Reason::HeightUnavailable)) {
-        let end = HistoryEnd::NotKept { floor: None };
-        return Ok(KeyHistory { versions: Vec::new(), end });
-    }
-    let after = after?;
-    let before = VerifiedOptions::at_height(height.saturating_sub(1));
-    let history = client.key_history(vault, key, limit, before).await?;
-    if after.versions.is_empty() && !history.versions.is_empty() {
-        return Ok(history);
-    }
-    Err(Failure::refused(format!("block {height} did not remove the key, as a node reported")))
-}
-
 fn show(format: Format, version: &KeyVersion) {
     let record = &version.record;
     let (text, mut json) = match &version.value {
-        Some(value) if value.is_empty() => ("present".into(), output::value_json(value)),
-        Some(value) => (output::value_text(value), output::value_json(value)),
-        None => (format!("expired at {}", record.expires_at).into(), json!({})),
+        Some(value) => (verified::value_cell(value), output::value_json(value)),
+        None => (format!("expired at {}", rfc3339(record.expires_at)), json!({})),
     };
     json["modified_height"] = json!(record.modified_height);
     json["created_height"] = json!(record.created_height);
     json["expires_at"] = json!(record.expires_at);
     json["proved_at"] = json!(version.proved_at);
-    let block = format!("block {}", record.modified_height);
-    output::line(format, &[block.as_str(), &*text], &json);
+    show_row(format, record.modified_height, version.header.as_ref(), &text, json);
 }
 
-fn end_text(end: &HistoryEnd, gone: Removal) -> String {
+/// Shows what the block at a height made of the key, with the block's time if its header is known.
+fn show_row(
+    format: Format,
+    height: u64,
+    header: Option<&BlockHeader>,
+    text: &str,
+    mut json: Value,
+) {
+    let time = header.map(BlockHeader::time);
+    json["block_time"] = json!(time);
+    let cells = [&format!("block {height}"), time.as_deref().unwrap_or("time unknown"), text];
+    output::line(format, &cells, &json);
+}
+
+fn end_text(end: &HistoryEnd) -> String {
     match end {
-        HistoryEnd::Absent if gone == Removal::Unknown => {
-            "there is no such key now; --at-height looks at an earlier block".to_owned()
-        }
-        HistoryEnd::Absent => "there is no such key".to_owned(),
+        HistoryEnd::Absent => "there is no such key at this block".to_owned(),
         HistoryEnd::Created => "the last one shown created the key".to_owned(),
         HistoryEnd::Limit => "there may be earlier ones".to_owned(),
-        HistoryEnd::NotKept { floor: Some(floor) } => {
-            format!("earlier ones are not kept: states from block {floor} on are")
+        HistoryEnd::NotKept { floor } => {
+            let kept = floor.map(|floor| format!(", only states from block {floor} on"));
+            let kept = kept.unwrap_or_default();
+            format!("not verified: a node reports that earlier ones are not kept{kept}")
         }
-        HistoryEnd::NotKept { floor: None } => "earlier ones are not kept".to_owned(),
     }
 }

@@ -9,15 +9,17 @@ use ledger_client::{
     ClientError, Entity, ListOptions, ListSelector, Namespace, Page, Relationship,
     RelationshipFilter, Vault, VerifiedOptions,
 };
-use ledger_proof::{VerifiedBlock, VerifiedItem};
-use ledger_types::{NamespaceId, StateKey, VaultRef};
+use ledger_proof::display::quoted;
+use ledger_proof::{Query, VerifiedBlock, VerifiedItem, VerifiedItems};
+use ledger_types::{NamespaceId, StateKey};
 use serde_json::{Value, json};
 
 use crate::args::{GlobalOptions, VaultChoice};
 use crate::commands::examples;
-use crate::commands::get::{age, key_name, needed, save};
+use crate::commands::get::save;
 use crate::failure::Failure;
 use crate::output::Format;
+use crate::verified::{self, Context};
 use crate::{names, output, session, stdio};
 
 const VAULT_COLUMNS: &[&str] = &["namespace", "number", "vault", "height"];
@@ -171,8 +173,8 @@ async fn vaults(namespace: Option<&str>, global: &GlobalOptions) -> Result<(), F
 async fn everything(vault: &VaultChoice, global: &GlobalOptions) -> Result<(), Failure> {
     for list in [ListSelector::Entities(String::new()), ListSelector::Relationships] {
         let page = &ListPages::default();
-        let listing = Listing { list, page, save_proof: None, shows_all: true };
-        verified(listing, vault, global, |item| Some(item_line(item))).await?;
+        let listing = Listing { list, page, save_proof: None, view: View::All };
+        list_verified(listing, vault, global, |item| Some(item_line(item))).await?;
     }
     Ok(())
 }
@@ -185,8 +187,8 @@ async fn entities(
     let ListEntitiesOptions { prefix, common: ListScope { page, save_proof } } = options;
     if !page.unverified {
         let list = ListSelector::Entities(prefix.clone());
-        let listing = Listing { list, page, save_proof: save_proof.as_deref(), shows_all: true };
-        return verified(listing, vault, global, |item| Some(item_line(item))).await;
+        let listing = Listing { list, page, save_proof: save_proof.as_deref(), view: View::All };
+        return list_verified(listing, vault, global, |item| Some(item_line(item))).await;
     }
     let (client, vault) = session::open(global, vault).await?;
     let mut pages = client.list_entities(vault, prefix, list_options(page))?;
@@ -210,13 +212,13 @@ async fn relationships(
     let ListScope { page, save_proof } = &options.common;
     if !page.unverified {
         let (list, relation) = relationships_of(options);
-        let shows_all = relation.is_none();
-        let listing = Listing { list, page, save_proof: save_proof.as_deref(), shows_all };
+        let view = relation.as_deref().map_or(View::All, View::Relation);
+        let listing = Listing { list, page, save_proof: save_proof.as_deref(), view };
         let line = |item: &VerifiedItem| {
             let (_, found, _) = StateKey::as_relationship(&item.key)?;
             relation.as_ref().is_none_or(|wanted| wanted == found).then(|| item_line(item))
         };
-        return verified(listing, vault, global, line).await;
+        return list_verified(listing, vault, global, line).await;
     }
     let (client, vault) = session::open(global, vault).await?;
     let filter = RelationshipFilter {
@@ -242,7 +244,7 @@ async fn resources(
 ) -> Result<(), Failure> {
     if !page.unverified {
         let list = ListSelector::ResourceType(resource_type.clone());
-        let listing = Listing { list, page, save_proof: None, shows_all: false };
+        let listing = Listing { list, page, save_proof: None, view: View::Resources };
         let mut last = String::new();
         let line = |item: &VerifiedItem| {
             let (resource, _, _) = StateKey::as_relationship(&item.key)?;
@@ -250,9 +252,9 @@ async fn resources(
                 return None;
             }
             resource.clone_into(&mut last);
-            Some((vec![last.clone()], json!({ "resource": last })))
+            Some((vec![verified::name_cell(&last)], json!({ "resource": last })))
         };
-        return verified(listing, vault, global, line).await;
+        return list_verified(listing, vault, global, line).await;
     }
     let (client, vault) = session::open(global, vault).await?;
     let mut pages = client.list_resources(vault, resource_type, list_options(page))?;
@@ -300,106 +302,119 @@ struct Listing<'a> {
     list: ListSelector,
     page: &'a ListPages,
     save_proof: Option<&'a Path>,
-    /// Every item is shown, so a limit on shown items is also one on read items.
-    shows_all: bool,
+    view: View<'a>,
+}
+
+/// What the client makes of the proved list before it is shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum View<'a> {
+    /// Every item, so a limit on shown items is also one on read items.
+    All,
+    /// The relationships with this relation.
+    Relation(&'a str),
+    /// The resources of the relationships, each once.
+    Resources,
+}
+
+/// The last line of a verified list.
+struct Summary<'a> {
+    query: &'a Query,
+    view: View<'a>,
+    /// Items shown.
+    count: usize,
+    /// False if `--limit` ended the list.
+    is_complete: bool,
+}
+
+impl Summary<'_> {
+    fn show(&self, format: Format, block: &VerifiedBlock, context: &Context) {
+        let Summary { query, view, count, is_complete } = *self;
+        let query = match view {
+            View::All => query.to_string(),
+            View::Relation(relation) => {
+                format!("{query} (filtered on the client by relation {})", quoted(relation))
+            }
+            View::Resources => format!("resources of the {query}"),
+        };
+        let mut json = context.json(&query, block);
+        json["items"] = json!(count);
+        json["complete"] = json!(is_complete);
+        let extent = match is_complete {
+            true => format!("all {count} {query}"),
+            false => format!("only the first {count} (--limit) {query}"),
+        };
+        output::line(format, &[context.summary(&extent, block)], &json);
+    }
 }
 
 /// Lists with proofs; `line` formats an item, or `None` to hide it. A page is shown only after it is verified, and the
-/// last line confirms that no item is missing.
-async fn verified(
+/// last line states the query and whether the list is complete.
+async fn list_verified(
     listing: Listing<'_>,
     vault: &VaultChoice,
     global: &GlobalOptions,
     mut line: impl FnMut(&VerifiedItem) -> Option<(Vec<String>, Value)>,
 ) -> Result<(), Failure> {
-    let Listing { list, page, save_proof, shows_all } = listing;
-    let (client, vault) = session::open(global, vault).await?;
+    let Listing { list, page, save_proof, view } = listing;
+    let session = verified::open(global, vault).await?;
+    let (client, vault, format) = (&session.client, session.vault, global.format());
     let options = list_options(page);
     let wanted = VerifiedOptions {
         consistency: options.consistency,
         min_height: 0,
         at_height: page.at_height,
     };
-    let bundle = client.trust_bundle().await?;
-    let (rule, format) = (needed(&bundle), global.format());
     if let Some(path) = save_proof {
         let list = client.whole_verified_list(vault, list, limit(page), wanted).await?;
         save(&list.saved_proof, path)?;
         let lines: Vec<_> = list.items.iter().filter_map(line).collect();
         lines.iter().for_each(|(cells, json)| output::line(format, cells, json));
-        show_end(format, (vault, lines.len()), &list.block, &rule);
+        let summary = Summary { query: &list.query, view, count: lines.len(), is_complete: true };
+        summary.show(format, &list.block, &session.context().await?);
         return Ok(());
     }
-    let page_items = if shows_all { options.page_items } else { PAGE_ITEMS };
+    let page_items = if view == View::All { options.page_items } else { PAGE_ITEMS };
     let mut pages = client.verified_list(vault, list, page_items, wanted)?;
-    let mut shown = 0;
-    while let Some(items) = pages.next_page().await? {
+    let mut count = 0;
+    let is_complete = 'pages: loop {
+        let Some(items) = pages.next_page().await? else { break true };
         for (cells, json) in items.iter().filter_map(&mut line) {
-            if shown == limit(page) {
-                return left_out();
+            if count == limit(page) {
+                break 'pages false;
             }
             output::line(format, &cells, &json);
-            shown += 1;
+            count += 1;
         }
-        if shown == limit(page) && shows_all && !pages.is_complete() {
-            return left_out();
+        if count == limit(page) && view == View::All && !pages.is_complete() {
+            break false;
         }
-    }
-    if let Some(block) = pages.block() {
-        show_end(format, (vault, shown), block, &rule);
-    }
+    };
+    let block = pages.block().expect("the first page was verified");
+    let summary = Summary { query: &pages.query(), view, count, is_complete };
+    summary.show(format, block, &session.context().await?);
     Ok(())
 }
 
-/// Explains why the list ends without that confirmation.
-fn left_out() -> Result<(), Failure> {
-    stdio::complain("verified so far; --limit leaves the rest of the list out");
-    Ok(())
-}
-
-pub(crate) fn show_item(format: Format, item: &VerifiedItem) {
-    let (cells, json) = item_line(item);
-    output::line(format, &cells, &json);
+/// Shows the list of a saved proof, which is always complete and unfiltered.
+pub(crate) fn show_saved(format: Format, list: &VerifiedItems, context: &Context) {
+    for (cells, json) in list.items.iter().map(item_line) {
+        output::line(format, &cells, &json);
+    }
+    let (query, count) = (&list.query(), list.items.len());
+    Summary { query, view: View::All, count, is_complete: true }.show(format, &list.block, context);
 }
 
 /// An item as table cells and as JSON.
 fn item_line(item: &VerifiedItem) -> (Vec<String>, Value) {
-    let name = key_name(&item.key);
     let mut json = output::value_json(&item.value);
-    json["key"] = json!(name);
+    verified::add_key(&mut json, &item.key);
     json["version"] = json!(item.record.modified_height);
     json["expires_at"] = json!(item.record.expires_at);
-    let mut cells = vec![name];
+    let mut cells = vec![verified::name_cell(&verified::key_name(&item.key))];
     if !item.value.is_empty() {
         cells.push(output::value_text(&item.value).into_owned());
     }
     (cells, json)
-}
-
-/// Shows which signatures prove that the list is complete.
-pub(crate) fn show_end(
-    format: Format,
-    (vault, count): (VaultRef, usize),
-    block: &VerifiedBlock,
-    rule: &str,
-) {
-    let (height, signers) = (block.header.height, block.counted.keys);
-    let json = json!({
-        "vault": vault.to_string(),
-        "height": height,
-        "state_root": block.header.state_root.to_string(),
-        "checkpoint_size": block.checkpoint.size,
-        "signers": signers,
-        "signed_at": block.counted.oldest_time,
-        "items": count,
-        "complete": true,
-        "verified": true,
-    });
-    let text = format!(
-        "verified: all {count} of vault {vault} at block {height}, {signers} of its voters signed ({rule}), {}",
-        age(block.counted.oldest_time)
-    );
-    output::line(format, &[text], &json);
 }
 
 fn list_options(page: &ListPages) -> ListOptions {

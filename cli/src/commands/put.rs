@@ -160,7 +160,7 @@ fn condition(options: &ConditionOptions) -> Option<Condition> {
 }
 
 fn show(global: &GlobalOptions, vault: VaultRef, receipt: &WriteAck) {
-    let outcomes: Vec<&str> = receipt.outcomes.iter().copied().map(outcome_name).collect();
+    let outcomes: Vec<&str> = receipt.outcomes.iter().copied().map(Outcome::name).collect();
     let json = json!({
         "vault": vault.to_string(),
         "height": receipt.height,
@@ -175,18 +175,6 @@ fn show(global: &GlobalOptions, vault: VaultRef, receipt: &WriteAck) {
         ("outcomes", outcomes.join(", ")),
     ];
     output::facts(global.format(), &facts, &json);
-}
-
-pub(crate) fn outcome_name(outcome: Outcome) -> &'static str {
-    match outcome {
-        Outcome::Created => "created",
-        Outcome::Updated => "updated",
-        Outcome::Deleted => "deleted",
-        Outcome::NotFound => "not found",
-        Outcome::AlreadyExists => "already exists",
-        Outcome::Expired => "expired",
-        Outcome::Recovered => "recovered",
-    }
 }
 
 #[cfg(test)]

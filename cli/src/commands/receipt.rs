@@ -4,16 +4,16 @@ use std::path::PathBuf;
 
 use clap::Args;
 use ledger_client::VerifiedTransaction;
-use ledger_proof::{AppliedOperation, TransactionChoice};
-use ledger_types::{Operation, Outcome, TxId};
+use ledger_proof::{TransactionChoice, display};
+use ledger_types::TxId;
 use serde_json::json;
 
 use crate::args::{GlobalOptions, VaultChoice};
-use crate::commands::get::{age, needed, save};
-use crate::commands::put::outcome_name;
+use crate::commands::get::save;
 use crate::failure::Failure;
 use crate::output::Format;
-use crate::{names, output, session};
+use crate::verified::{self, Context};
+use crate::{names, output};
 
 #[derive(Args, Debug)]
 pub(crate) struct ReceiptOptions {
@@ -39,76 +39,41 @@ pub(crate) async fn run(options: &ReceiptOptions, global: &GlobalOptions) -> Res
         (None, Some(index)) => TransactionChoice::Index(index),
         (None, None) => return Err(Failure::failed("give --tx or --index")),
     };
-    let (client, vault) = session::open(global, &options.vault).await?;
-    let receipt = client.receipt(vault, options.height, transaction).await?;
+    let session = verified::open(global, &options.vault).await?;
+    let vault = session.vault;
+    let receipt = session.client.receipt(vault, options.height, transaction).await?;
     if let Some(path) = &options.save_proof {
         save(&receipt.saved_proof(), path)?;
     }
-    let bundle = client.trust_bundle().await?;
     let checked = VerifiedTransaction { vault, index: receipt.index(), proved: receipt.proved };
-    show(global.format(), &checked, &needed(&bundle));
+    show(global.format(), &checked, &session.context().await?);
     Ok(())
 }
 
 /// Shows a verified receipt, and which signatures it has.
-pub(crate) fn show(format: Format, checked: &VerifiedTransaction, rule: &str) {
+pub(crate) fn show(format: Format, checked: &VerifiedTransaction, context: &Context) {
     let (block, transaction) = (&checked.proved.block, &checked.proved.transaction);
-    let operations: Vec<String> = transaction.operations.iter().map(operation_text).collect();
-    let json = json!({
-        "vault": checked.vault.to_string(),
-        "height": block.header.height,
-        "block_hash": block.header.block_hash().to_string(),
-        "index": checked.index,
-        "transactions": block.header.tx_count,
-        "tx_id": transaction.tx_id.to_string(),
-        "client": transaction.client,
-        "actor": transaction.actor,
-        "sequence": transaction.assigned_sequence,
-        "time": transaction.timestamp_ns / 1_000_000_000,
-        "operations": operations,
-        "checkpoint_size": block.checkpoint.size,
-        "checkpoint_root": block.checkpoint.root.to_string(),
-        "signers": block.counted.keys,
-        "signed_at": block.counted.oldest_time,
-        "verified": true,
-    });
-    let place = format!("{} of {}", checked.index, block.header.tx_count);
-    let verified = format!(
-        "{} voters signed ({rule}), {}",
-        block.counted.keys,
-        age(block.counted.oldest_time)
-    );
+    let operations: Vec<String> = transaction.operations.iter().map(display::operation).collect();
+    let query = checked.query().to_string();
+    let mut json = context.json(&query, block);
+    json["index"] = json!(checked.index);
+    json["transactions"] = json!(block.header.tx_count);
+    json["tx_id"] = json!(transaction.tx_id.to_string());
+    json["client"] = json!(transaction.client);
+    json["actor"] = json!(transaction.actor);
+    json["sequence"] = json!(transaction.assigned_sequence);
+    json["time"] = json!(transaction.timestamp_ns / 1_000_000_000);
+    json["operations"] = json!(operations);
     let mut facts = vec![
-        ("vault", checked.vault.to_string()),
+        ("query", query),
+        ("vault", verified::vault_text(checked.vault, context.namespace_name.as_deref())),
         ("block", block.header.height.to_string()),
+        ("block time", block.header.time()),
         ("transaction", transaction.tx_id.to_string()),
-        ("index", place),
+        ("index", format!("{} of {}", checked.index, block.header.tx_count)),
         ("client", transaction.client.clone()),
     ];
     facts.extend(operations.into_iter().map(|text| ("operation", text)));
-    facts.push(("verified", verified));
+    facts.push(("verified", context.signatures(block.counted.keys, block.counted.oldest_time)));
     output::facts(format, &facts, &json);
-}
-
-/// An operation and its outcome in one line; values are shown by length, since they may be long.
-fn operation_text(applied: &AppliedOperation) -> String {
-    match applied {
-        AppliedOperation::State { operation, outcome } => state_text(operation, *outcome),
-        AppliedOperation::Recovery(_) => "recovery".to_owned(),
-    }
-}
-
-fn state_text(operation: &Operation, outcome: Outcome) -> String {
-    let what = match operation {
-        Operation::SetEntity { key, value, .. } => format!("set {key} ({} bytes)", value.len()),
-        Operation::DeleteEntity { key } => format!("delete {key}"),
-        Operation::ExpireEntity { key, .. } => format!("expire {key}"),
-        Operation::CreateRelationship { resource, relation, subject } => {
-            format!("create {}", names::relationship_text(resource, relation, subject))
-        }
-        Operation::DeleteRelationship { resource, relation, subject } => {
-            format!("delete {}", names::relationship_text(resource, relation, subject))
-        }
-    };
-    format!("{what}: {}", outcome_name(outcome))
 }

@@ -6,6 +6,7 @@
 mod beside;
 mod create;
 mod in_place;
+mod inventory;
 mod restore;
 mod selection;
 mod whole;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use clap::Args;
 use ledger_client::{Client, ClientConfig, PINNED_BUNDLE_FILE, TrustSource, read_bundle};
 use ledger_proof::TrustBundle;
+use ledger_proof::display::rfc3339;
 use ledger_types::VaultRef;
 use serde_json::json;
 use tempfile::TempDir;
@@ -25,7 +27,7 @@ use crate::archive::{self, Fault, Manifest, Part, Snapshot, VaultSummary};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::progress_display::ProgressDisplay;
-use crate::{output, session};
+use crate::{output, session, verified};
 
 /// Shortest time limit of a call: a node that applies many blocks at once may need a while.
 const CALL_TIME_MIN: Duration = Duration::from_secs(60);
@@ -61,13 +63,17 @@ pub(crate) struct VerifyOptions {
 
 async fn verify(options: &VerifyOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let snapshot = checked(&options.file, global)?;
-    let Snapshot { manifest, bundle, .. } = &snapshot;
+    let Snapshot { manifest, bundle, last_headers, .. } = &snapshot;
     let blocks: u64 = manifest.vaults.iter().map(|vault| vault.blocks).sum();
-    let signed_by = format!("{} voters, trust bundle {}", bundle.voters.len(), bundle.sequence);
-    let facts = [
+    let is_trusted = global.trust.is_some();
+    let source =
+        if is_trusted { "" } else { ", taken from the snapshot: --trust checks whose it is" };
+    let (voters, sequence) = (bundle.voters.len(), bundle.sequence);
+    let signed_by = format!("{voters} voters, trust bundle {sequence}{source}");
+    let mut facts = vec![
         ("cluster", manifest.cluster.clone()),
         ("domain", manifest.domain.clone()),
-        ("made at", format!("{} s since 1970", manifest.created_at)),
+        ("made at", format!("{} (not signed)", rfc3339(manifest.created_at))),
         ("namespaces", namespaces(manifest).len().to_string()),
         ("vaults", data_vaults(manifest).count().to_string()),
         ("blocks", blocks.to_string()),
@@ -75,6 +81,14 @@ async fn verify(options: &VerifyOptions, global: &GlobalOptions) -> Result<(), F
     ];
     let mut json = serde_json::to_value(manifest).expect("strings and numbers are JSON");
     json["verified"] = json!(true);
+    json["trusted"] = json!(is_trusted);
+    for (index, VaultSummary { place, .. }) in manifest.vaults.iter().enumerate() {
+        let Some(header) = last_headers.get(&place.vault_ref()) else { continue };
+        let name = Some(place.name.as_str()).filter(|name| !name.is_empty());
+        let vault = verified::vault_text(header.vault, name);
+        facts.push(("vault", format!("{vault} up to block {} ({})", header.height, header.time())));
+        json["vaults"][index]["block_time"] = json!(header.time());
+    }
     output::facts(global.format(), &facts, &json);
     Ok(())
 }

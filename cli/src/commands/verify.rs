@@ -11,6 +11,7 @@ use crate::commands::trust::bundle_from_files;
 use crate::commands::{get, list, receipt};
 use crate::failure::Failure;
 use crate::names;
+use crate::verified::Context;
 
 /// Largest accepted proof file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -37,16 +38,13 @@ pub(crate) async fn run(options: &VerifyOptions, global: &GlobalOptions) -> Resu
     let checked = SavedProof::decode(&bytes)
         .and_then(|proof| proof.verify(&bundle, times))
         .map_err(|error| Failure::from(ClientError::from(error)))?;
-    let rule = rule(&bundle, now);
+    let context = Context { namespace_name: None, rule: rule(&bundle, now) };
     match &checked {
-        VerifiedProof::Values(values) => get::show(global.format(), values, &rule),
+        VerifiedProof::Values(values) => get::show(global.format(), values, &context),
         VerifiedProof::Transaction(transaction) => {
-            receipt::show(global.format(), transaction, &rule);
+            receipt::show(global.format(), transaction, &context);
         }
-        VerifiedProof::List(list) => {
-            list.items.iter().for_each(|item| list::show_item(global.format(), item));
-            list::show_end(global.format(), (list.vault, list.items.len()), &list.block, &rule);
-        }
+        VerifiedProof::List(items) => list::show_saved(global.format(), items, &context),
     }
     Ok(())
 }

@@ -147,6 +147,14 @@ pub enum AuditOutcome {
 }
 
 impl AuditOutcome {
+    /// The outcome of an audit that this error keeps from running.
+    pub fn of_error(error: &ClientError) -> AuditOutcome {
+        match meaning(error) {
+            Meaning::Contradicts(_) => AuditOutcome::Tampered,
+            Meaning::Hinders(_) => AuditOutcome::Unavailable,
+        }
+    }
+
     /// Its name in reports.
     pub fn name(self) -> &'static str {
         match self {

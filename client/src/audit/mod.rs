@@ -12,7 +12,7 @@ mod replicas;
 mod report;
 mod values;
 
-use ledger_proof::{FindingKind, Recovery, SignedNote, VerifiedCheckpoint};
+use ledger_proof::{BlockHeader, FindingKind, Recovery, SignedNote, VerifiedCheckpoint};
 use ledger_types::{Digest, StateKey, VaultRef};
 
 use crate::client::Client;
@@ -44,6 +44,8 @@ pub struct Audit {
     /// Sequence number of the trust bundle.
     bundle_sequence: Option<u64>,
     checkpoint: Option<VerifiedCheckpoint>,
+    /// The last block of that checkpoint.
+    signed_header: Option<BlockHeader>,
     signers: Vec<Signer>,
     members: Vec<Member>,
     /// The replayed chain, and the member that served it.
@@ -73,6 +75,7 @@ impl Audit {
             options,
             bundle_sequence: None,
             checkpoint: None,
+            signed_header: None,
             signers: Vec::new(),
             members: Vec::new(),
             accepted: None,
@@ -114,6 +117,7 @@ impl Audit {
             self.findings.extend(bad.map(|kind| AuditFinding::new(None, kind)));
         }
         self.checkpoint = Some(checkpoint);
+        self.signed_header = Some(read.proved.block.header);
         Ok(())
     }
 
@@ -278,6 +282,11 @@ impl Audit {
         self.accepted = Some((attempt, source));
     }
 
+    /// Records an error that keeps the audit from running, such as a failed name lookup.
+    pub fn fail(&mut self, error: &ClientError) {
+        self.note(None, error);
+    }
+
     /// Records an error as a finding or an obstacle.
     fn note(&mut self, node: Option<&str>, error: &ClientError) {
         let node = node.map(str::to_owned);
@@ -318,7 +327,17 @@ impl Audit {
         self.checkpoint.as_ref()
     }
 
-    /// The signers of that checkpoint.
+    /// The last block of that checkpoint. The outcome covers the chain up to it.
+    pub fn signed_header(&self) -> Option<&BlockHeader> {
+        self.signed_header.as_ref()
+    }
+
+    /// The last replayed block. After [`Audit::follow`] no checkpoint covers it until the next run.
+    pub fn replayed_header(&self) -> Option<&BlockHeader> {
+        self.accepted.as_ref()?.0.replay.last_header()
+    }
+
+    /// The signers of the last trusted checkpoint.
     pub fn signers(&self) -> &[Signer] {
         &self.signers
     }

@@ -92,7 +92,7 @@ impl Client {
         self.lookup_namespace(v1::get_namespace_request::Lookup::NamespaceId(id)).await
     }
 
-    /// A namespace by its name.
+    /// A namespace by its name, on one node's word. Verified reads need [`Client::verified_namespace_id`].
     pub async fn namespace_by_name(&self, name: &str) -> Result<Namespace, ClientError> {
         self.lookup_namespace(v1::get_namespace_request::Lookup::Name(name.to_owned())).await
     }

@@ -1,7 +1,7 @@
 //! The versions of a key, each proved, from a later one backwards: every record commits to its predecessor. Must never
 //! return a version that the next one does not commit to.
 
-use ledger_proof::{Record, VerifiedValue};
+use ledger_proof::{BlockHeader, Record, VerifiedBlock, VerifiedValue};
 use ledger_types::{StateKey, VaultRef};
 
 use super::Client;
@@ -18,6 +18,8 @@ pub struct KeyVersion {
     pub value: Option<Vec<u8>>,
     /// The height at which it was proved.
     pub proved_at: u64,
+    /// The header of the block that wrote it; `None` if a node reports that this height is no longer kept.
+    pub header: Option<BlockHeader>,
 }
 
 /// Why a key's history goes back no further.
@@ -30,7 +32,7 @@ pub enum HistoryEnd {
     Created,
     /// The requested number of versions was reached.
     Limit,
-    /// The cluster only keeps states from height `floor` on.
+    /// A node reports, without proof, that only states from height `floor` on are kept.
     NotKept {
         /// The lowest readable height, as reported by the server.
         floor: Option<u64>,
@@ -40,6 +42,10 @@ pub enum HistoryEnd {
 /// A key's versions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyHistory {
+    /// The key.
+    pub key: StateKey,
+    /// The block at which the history starts.
+    pub block: VerifiedBlock,
     /// The versions, the newest first.
     pub versions: Vec<KeyVersion>,
     /// Why there are no more.
@@ -56,21 +62,13 @@ impl Client {
         versions_max: usize,
         from: VerifiedOptions,
     ) -> Result<KeyHistory, ClientError> {
+        let keys = std::slice::from_ref(key);
+        let mut read = self.verified_get(vault, keys, from).await?.proved;
+        let block = read.block.clone();
         let mut versions: Vec<KeyVersion> = Vec::new();
-        let mut at = from;
         let end = loop {
-            if versions.len() >= versions_max {
-                break HistoryEnd::Limit;
-            }
-            let answer = match self.verified_get(vault, std::slice::from_ref(key), at).await {
-                Ok(answer) => answer,
-                Err(error) if !versions.is_empty() && is_not_kept(&error) => {
-                    break HistoryEnd::NotKept { floor: reported_floor(&error) };
-                }
-                Err(error) => return Err(error),
-            };
-            let proved_at = answer.proved.block.header.height;
-            let found = match answer.proved.values.into_iter().next() {
+            let proved_at = read.block.header.height;
+            let found = match read.values.pop() {
                 Some(VerifiedValue::Present { record, value }) => Some((record, Some(value))),
                 Some(VerifiedValue::Expired { record }) => Some((record, None)),
                 Some(VerifiedValue::Absent) | None => None,
@@ -79,15 +77,29 @@ impl Client {
                 check_link(key, next, found.as_ref().map(|(record, _)| record), proved_at)?;
             }
             let Some((record, value)) = found else { break HistoryEnd::Absent };
-            let is_first = record.modified_height == record.created_height;
-            let before = record.modified_height.checked_sub(1);
-            versions.push(KeyVersion { record, value, proved_at });
-            match before {
-                Some(height) if !is_first => at = VerifiedOptions::at_height(height),
-                _ => break HistoryEnd::Created,
+            if versions_max == 0 {
+                break HistoryEnd::Limit;
             }
+            let header = match record.modified_height {
+                height if height == proved_at => Some(read.block.header),
+                height => self.verified_header(vault, height).await?,
+            };
+            versions.push(KeyVersion { record, value, proved_at, header });
+            let is_first = record.modified_height == record.created_height;
+            let before = record.modified_height.checked_sub(1).filter(|_| !is_first);
+            let Some(before) = before else { break HistoryEnd::Created };
+            if versions.len() >= versions_max {
+                break HistoryEnd::Limit;
+            }
+            read = match self.verified_get(vault, keys, VerifiedOptions::at_height(before)).await {
+                Ok(answer) => answer.proved,
+                Err(error) if is_not_kept(&error) => {
+                    break HistoryEnd::NotKept { floor: reported_floor(&error) };
+                }
+                Err(error) => return Err(error),
+            };
         };
-        Ok(KeyHistory { versions, end })
+        Ok(KeyHistory { key: key.clone(), block, versions, end })
     }
 }
 
@@ -137,7 +149,7 @@ mod tests {
         let key = StateKey::entity("k");
         let first = record(1, Digest::ZERO);
         let second = record(5, first.hash());
-        let next = KeyVersion { record: second, value: None, proved_at: 9 };
+        let next = KeyVersion { record: second, value: None, proved_at: 9, header: None };
         assert!(check_link(&key, &next, Some(&first), 4).is_ok());
         let other = record(2, Digest::ZERO);
         for found in [None, Some(&other), Some(&second)] {

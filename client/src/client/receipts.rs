@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use ledger_proof::saved_proof::{ReceiptStep, SavedProof, Subject};
 use ledger_proof::{
-    Origin, Receipt, ReceiptRequest, TransactionChoice, Trust, VerifiedCheckpoint, VerifiedReceipt,
-    VerifyError,
+    Origin, Query, Receipt, ReceiptRequest, TransactionChoice, Trust, VerifiedCheckpoint,
+    VerifiedReceipt, VerifyError,
 };
 use ledger_proto::v1::get_receipt_request::Transaction as Choice;
 use ledger_proto::{method, v1};
@@ -28,6 +28,11 @@ pub struct ReceiptProof {
 }
 
 impl ReceiptProof {
+    /// The query that was answered.
+    pub fn query(&self) -> Query {
+        Query::Transaction { height: self.step.height, index: self.index() }
+    }
+
     /// The transaction's index in its block, from 0.
     pub fn index(&self) -> u32 {
         self.step.receipt.index

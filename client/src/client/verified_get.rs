@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledger_proof::saved_proof::{SavedProof, Step, Subject};
-use ledger_proof::{VerifiedAnswer, VerifiedValue};
+use ledger_proof::system_entity::CLUSTER_KEY;
+use ledger_proof::{BlockHeader, Query, VerifiedAnswer, VerifiedValue};
 use ledger_types::{StateKey, VaultRef};
 
 use super::Client;
 use crate::error::ClientError;
+use crate::reason::Reason;
 use crate::verifier::VaultTrust;
 use crate::verifier::question::{ReadQuestion, VerifiedOptions};
 
@@ -27,6 +29,11 @@ pub struct VerifiedGet {
 }
 
 impl VerifiedGet {
+    /// The query that was answered.
+    pub fn query(&self) -> Query {
+        Query::Keys(self.step.keys.clone())
+    }
+
     /// One result for each key, in order.
     pub fn values(&self) -> &[VerifiedValue] {
         &self.proved.values
@@ -70,5 +77,20 @@ impl Client {
             voters,
             step: Step { vault, keys: keys.to_vec(), read },
         })
+    }
+
+    /// The header of the block at this height, verified; `None` if the node reports that the height is unavailable.
+    pub async fn verified_header(
+        &self,
+        vault: VaultRef,
+        height: u64,
+    ) -> Result<Option<BlockHeader>, ClientError> {
+        // A read needs a key. Every role may ask for this one, even in `_system`.
+        let keys = [StateKey::entity(CLUSTER_KEY)];
+        match self.verified_get(vault, &keys, VerifiedOptions::at_height(height)).await {
+            Ok(read) => Ok(Some(read.proved.block.header)),
+            Err(error) if error.reason() == Some(&Reason::HeightUnavailable) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ledger_proof::saved_proof::{ListStep, SavedProof, Subject};
 use ledger_proof::{
-    ListPage, ListProgress, ListQuestion, Origin, Trust, VerifiedBlock, VerifiedCheckpoint,
+    ListPage, ListProgress, ListQuestion, Origin, Query, Trust, VerifiedBlock, VerifiedCheckpoint,
     VerifiedItem, VerifiedList, VerifyError,
 };
 use ledger_proto::convert::lists::ListSelector;
@@ -47,6 +47,8 @@ struct OpenList {
 /// A whole list, proved.
 #[derive(Debug)]
 pub struct CompleteList {
+    /// The query that was answered.
+    pub query: Query,
     /// Its items in key order, without those that have expired.
     pub items: Vec<VerifiedItem>,
     /// The block at which it was read.
@@ -139,11 +141,12 @@ impl Client {
                 return Err(ClientError::ListTooLong { max: items_max });
             }
         }
+        let query = pages.query();
         let begun = pages.begun.expect("a list without a first page has failed");
         let OpenList { progress, voters, step } = *begun;
         let block = progress.block().clone();
         let saved_proof = SavedProof::new(voters.steps.clone(), Subject::List(step));
-        Ok(CompleteList { items, block, saved_proof })
+        Ok(CompleteList { query, items, block, saved_proof })
     }
 }
 
@@ -183,6 +186,11 @@ impl VerifiedPages {
         self.begun = Some(Box::new(OpenList { progress, voters, step }));
         self.request.page_token = checked.proof.next_page_token;
         Ok(items)
+    }
+
+    /// The query that the pages answer together.
+    pub fn query(&self) -> Query {
+        Query::List(self.list.prefix())
     }
 
     /// The block at which all pages are read; `None` before the first page.

@@ -8,8 +8,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use ledger_client::{ClientConfig, TrustSource, write_bundle};
 use ledger_proof::block_log::consistency_path;
 use ledger_proof::system_entity::{
-    NodeEntity, NodeState, RetentionMode, ShardEntity, ShardReplica, SystemEntity as _,
-    VaultEntity, VaultState, node_key, shard_key, vault_key,
+    NamespaceEntity, NamespaceNameEntity, NamespaceState, NodeEntity, NodeState, RetentionMode,
+    ShardEntity, ShardReplica, SystemEntity as _, VaultEntity, VaultState, namespace_key,
+    namespace_name_key, node_key, shard_key, vault_key,
 };
 use ledger_proof::trust::BundleVoter;
 use ledger_proof::{
@@ -22,8 +23,8 @@ use ledger_proto::convert::{ids, lists, reads};
 use ledger_proto::v1;
 use ledger_proto::v1::get_receipt_request::Transaction as Choice;
 use ledger_types::{
-    Dedup, Digest, NodeId, Operation, Outcome, OwnerEpoch, ReplicaId, ShardId, StateKey, StoreId,
-    TxId, VaultRef,
+    Dedup, Digest, NamespaceId, NodeId, Operation, Outcome, OwnerEpoch, ReplicaId, ShardId,
+    StateKey, StoreId, TxId, VaultRef,
 };
 use parking_lot::Mutex;
 
@@ -385,6 +386,17 @@ impl Cluster {
         Arc::new(Cluster { system: Mutex::new(system), vault: Mutex::new(log) })
     }
 
+    /// Gives a namespace this name, in a new block of `_system`.
+    pub fn name_namespace(&self, id: NamespaceId, name: &str) {
+        let (state, created_at_ns, config_version) = (NamespaceState::Active, 1, 1);
+        let entity =
+            NamespaceEntity { id, name: name.to_owned(), state, created_at_ns, config_version };
+        self.system.lock().commit(&[
+            (StateKey::entity(&namespace_key(id)), entity.encode()),
+            (StateKey::entity(&namespace_name_key(name)), NamespaceNameEntity { id }.encode()),
+        ]);
+    }
+
     /// Makes `node` answer honestly from this cluster.
     pub fn serve(self: &Arc<Cluster>, node: &Node) {
         let cluster = self.clone();
@@ -483,7 +495,7 @@ impl Cluster {
 
     /// At most two of the requested blocks, so that there is always more than one answer.
     pub fn range(&self, request: &v1::GetBlockRangeRequest) -> v1::GetBlockRangeResponse {
-        let blocks = self.vault.lock().wire_blocks();
+        let blocks = self.log(request.namespace_id, request.vault_id).wire_blocks();
         let current_tip = blocks.len() as u64 - 1;
         let last = request.end_height.min(request.start_height + 1);
         let wanted = |block: &v1::Block| {

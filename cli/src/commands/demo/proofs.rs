@@ -99,8 +99,9 @@ fn print_checks(answer: &VerifiedGet, bundle: &TrustBundle, narrator: &mut Narra
     ));
     narrator.held("it agrees with every checkpoint that this client has seen");
     narrator.held(format_args!(
-        "the header of block {} is in that log of {size} blocks",
-        header.height
+        "the header of block {} ({}) is in that log of {size} blocks",
+        header.height,
+        header.time()
     ));
     let root = header.state_root.to_string();
     narrator.held(format_args!(

@@ -9,14 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ledger_client::{
-    Client, ClientError, Measure, Reason, SavedProof, VerifiedGet, VerifiedOptions,
-};
+use ledger_client::{Client, Measure, SavedProof, VerifiedGet, VerifiedOptions};
 use ledger_proof::VerifiedValue;
 use ledger_proof::system_entity::{ClusterEntity, SequenceEntity, SystemEntity};
-use ledger_types::{StateKey, VaultId, VaultRef};
+use ledger_types::{StateKey, VaultRef};
 use serde_json::json;
 
+use super::inventory::{self, Listed};
 use super::{connect, data_vaults, namespaces};
 use crate::archive::{
     Chain, FORMAT, Head, Manifest, SnapshotWriter, VaultPlace, VaultSummary, cluster_keys,
@@ -26,7 +25,7 @@ use crate::args::GlobalOptions;
 use crate::bulk::beside;
 use crate::failure::Failure;
 use crate::progress_display::ProgressDisplay;
-use crate::{names, output, session, stdio};
+use crate::{names, output, stdio};
 
 /// Names standard output.
 const STANDARD_OUTPUT: &str = "-";
@@ -104,7 +103,7 @@ async fn write<W: Write>(
     out: W,
 ) -> Result<(W, Measure, Manifest), Failure> {
     let failed = |error: io::Error| Failure::file(&options.file, &error);
-    let wanted = wanted(client, options).await?;
+    let wanted = inventory::list(client, options.namespace.as_deref(), options.vault).await?;
     let created_at = names::unix_time()?.as_secs();
     let keys = cluster_keys().map(|key| StateKey::entity(&key));
     let proof =
@@ -115,18 +114,18 @@ async fn write<W: Write>(
     let head = Head { format: FORMAT, created_at };
     let mut writer =
         SnapshotWriter::new(out, &head, &bundle, &proof.saved_proof()).map_err(failed)?;
-    let (mut vaults, count) = (Vec::new(), wanted.len() as u64 + 1);
+    let (mut vaults, count) = (Vec::new(), wanted.len() as u64);
     let display = ProgressDisplay::with_end(count * STEPS_PER_VAULT, "writing the vaults");
-    for (number, vault) in (0..).zip(std::iter::once(VaultRef::SYSTEM).chain(wanted)) {
+    for (number, listed) in (0..).zip(wanted) {
         let reached = |blocks: u64, all: u64| {
             let steps = (blocks * STEPS_PER_VAULT).checked_div(all).unwrap_or(0);
             display.reach(number * STEPS_PER_VAULT + steps, || {
                 format!("vault {} of {count}, {blocks} of {all} blocks", number + 1)
             });
         };
-        match add_vault(client, &mut writer, (vault, &options.file), reached).await? {
+        match add_vault(client, &mut writer, (listed, &options.file), reached).await? {
             Some(summary) => vaults.push(summary),
-            None => display.complain(&format!("vault {vault} was deleted meanwhile")),
+            None => display.complain(&format!("vault {} was deleted meanwhile", listed.vault)),
         }
     }
     drop(display);
@@ -141,22 +140,24 @@ async fn write<W: Write>(
 async fn add_vault<W: Write>(
     client: &Client,
     writer: &mut SnapshotWriter<W>,
-    (vault, file): (VaultRef, &Path),
+    (listed, file): (Listed, &Path),
     reached: impl Fn(u64, u64),
 ) -> Result<Option<VaultSummary>, Failure> {
     let failed = |error: io::Error| Failure::file(file, &error);
-    let Some((place, place_proof, tip)) = proofs(client, vault).await? else { return Ok(None) };
+    let vault = listed.vault;
+    let Some((place, place_proof, tip)) = proofs(client, listed).await? else { return Ok(None) };
     let chain = Chain::new(vault, tip.proved.block.checkpoint.clone());
     let (mut next, end) = (0, chain.signed_size());
     let proofs = (place_proof.as_ref(), &tip.saved_proof());
     let mut out = writer.begin(place, chain, proofs).map_err(failed)?;
     while next < end {
         let blocks = match client.block_bytes(vault, (next, end)).await {
-            Err(error) if is_deleted(&error) => {
+            Err(error) => {
+                listed.confirm_gone(client, error).await?;
                 writer.abandon(&out).map_err(failed)?;
                 return Ok(None);
             }
-            blocks => blocks?,
+            Ok(blocks) => blocks,
         };
         for block in blocks {
             writer.block(&mut out, &block.header, &block.transactions).map_err(failed)?;
@@ -170,14 +171,14 @@ async fn add_vault<W: Write>(
 /// The vault's place with its proof, and the proof of its newest block; `None` if it was deleted.
 async fn proofs(
     client: &Client,
-    vault: VaultRef,
+    listed: Listed,
 ) -> Result<Option<(VaultPlace, Option<SavedProof>, VerifiedGet)>, Failure> {
-    let newest = VerifiedOptions::linearizable();
+    let (vault, newest) = (listed.vault, VerifiedOptions::linearizable());
     // Any key will do: what matters is the signed checkpoint in the answer.
     let tip = client.verified_get(vault, &[StateKey::entity("snapshot")], newest).await;
     let tip = match tip {
-        Err(error) if is_deleted(&error) => return Ok(None),
-        tip => tip?,
+        Err(error) => return listed.confirm_gone(client, error).await.map(|()| None),
+        Ok(tip) => tip,
     };
     if vault == VaultRef::SYSTEM {
         let log_epoch = tip.proved.block.checkpoint.origin.log_epoch;
@@ -189,51 +190,12 @@ async fn proofs(
     Ok(Some((place, Some(proof.saved_proof()), tip)))
 }
 
-/// True if what was asked about was deleted after it had been listed.
-fn is_deleted(error: &ClientError) -> bool {
-    matches!(
-        error.reason(),
-        Some(Reason::VaultDeleted | Reason::VaultNotFound)
-            | Some(Reason::NamespaceDeleted | Reason::NamespaceNotFound)
-    )
-}
-
 fn entity<E: SystemEntity>(proof: &VerifiedGet, place: usize) -> Result<E, Failure> {
     match proof.values().get(place) {
         Some(VerifiedValue::Present { value, .. }) => {
             E::decode(value).map_err(|error| Failure::refused(format!("{}: {error}", E::KIND)))
         }
         _ => Err(Failure::failed(format!("the {} is missing", E::KIND))),
-    }
-}
-
-/// The vaults to write, each namespace's own entities first.
-async fn wanted(client: &Client, options: &CreateOptions) -> Result<Vec<VaultRef>, Failure> {
-    let only = match &options.namespace {
-        Some(text) => Some(session::namespace(client, text).await?),
-        None => None,
-    };
-    let mut wanted = Vec::new();
-    for namespace in client.namespaces().await? {
-        if only.is_some_and(|only| only != namespace.id) {
-            continue;
-        }
-        wanted.push(VaultRef { namespace: namespace.id, vault: VaultId(0) });
-        let vaults = match client.vaults(Some(namespace.id)).await {
-            Err(error) if is_deleted(&error) => continue,
-            vaults => vaults?,
-        };
-        let vaults = vaults.into_iter().map(|one| one.vault);
-        wanted.extend(vaults.filter(|one| options.vault.is_none_or(|only| only == one.vault.0)));
-    }
-    let vault = options.vault.filter(|only| *only != 0);
-    let is_found = |number| wanted.iter().any(|vault| vault.vault.0 == number);
-    match (wanted.is_empty() && only.is_some(), vault) {
-        (true, _) => Err(Failure::failed("there is no such namespace")),
-        (false, Some(number)) if !is_found(number) => {
-            Err(Failure::failed(format!("the namespace has no vault {number}")))
-        }
-        _ => Ok(wanted),
     }
 }
 

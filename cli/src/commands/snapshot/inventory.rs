@@ -1,0 +1,102 @@
+//! Which vaults a new snapshot contains, according to proofs from `_system`.
+//!
+//! A snapshot with a missing vault still verifies. So neither the list of vaults nor a report that one was deleted is
+//! taken on a node's word.
+
+use ledger_client::{Client, ClientError, ListSelector, Reason, VerifiedOptions};
+use ledger_proof::system_entity::{
+    SystemEntity as _, VAULT_PREFIX, VaultEntity, VaultState, vault_key, vault_prefix,
+};
+use ledger_types::{NamespaceId, VaultId, VaultRef};
+
+use crate::failure::Failure;
+use crate::verified;
+
+const PAGE_ITEMS: u32 = 1_000;
+
+/// A vault to write.
+#[derive(Clone, Copy)]
+pub(super) struct Listed {
+    pub(super) vault: VaultRef,
+    /// It may not have its genesis block yet.
+    is_creating: bool,
+}
+
+/// The vaults to write, in ID order, starting with `_system`: all, those of a namespace, or one vault and the
+/// namespace's own entities.
+pub(super) async fn list(
+    client: &Client,
+    namespace: Option<&str>,
+    vault: Option<u64>,
+) -> Result<Vec<Listed>, Failure> {
+    let namespace = match namespace {
+        Some(text) => Some(verified::namespace(client, text).await?.id),
+        None => None,
+    };
+    let mut listed = live_vaults(client, namespace).await?;
+    if listed.is_empty() && namespace.is_some() {
+        return Err(Failure::failed("there is no such namespace"));
+    }
+    if let Some(number) = vault {
+        listed.retain(|one| [0, number].contains(&one.vault.vault.0));
+        if !listed.iter().any(|one| one.vault.vault.0 == number) {
+            return Err(Failure::failed(format!("the namespace has no vault {number}")));
+        }
+    }
+    listed.push(Listed { vault: VaultRef::SYSTEM, is_creating: false });
+    listed.sort_unstable_by_key(|one| one.vault);
+    Ok(listed)
+}
+
+async fn live_vaults(
+    client: &Client,
+    namespace: Option<NamespaceId>,
+) -> Result<Vec<Listed>, Failure> {
+    let prefix = namespace.map_or_else(|| VAULT_PREFIX.to_owned(), vault_prefix);
+    let (list, options) = (ListSelector::Entities(prefix), VerifiedOptions::linearizable());
+    let mut pages = client.verified_list(VaultRef::SYSTEM, list, PAGE_ITEMS, options)?;
+    let mut listed = Vec::new();
+    while let Some(items) = pages.next_page().await? {
+        for item in items {
+            let VaultEntity { vault, state, .. } =
+                VaultEntity::decode(&item.value).map_err(Failure::refused)?;
+            let is_creating = state == VaultState::Creating;
+            // A namespace exists before its vault 0 is active.
+            let is_live = state == VaultState::Active || is_creating && vault.vault == VaultId(0);
+            if is_live && vault != VaultRef::SYSTEM {
+                listed.push(Listed { vault, is_creating });
+            }
+        }
+    }
+    Ok(listed)
+}
+
+impl Listed {
+    /// Succeeds if a failed read of the vault means that it was deleted after it was listed, or not created yet.
+    /// Errors: any other failure, and a deletion that `_system` contradicts.
+    pub(super) async fn confirm_gone(
+        self,
+        client: &Client,
+        error: ClientError,
+    ) -> Result<(), Failure> {
+        let is_reported_gone = matches!(
+            error.reason(),
+            Some(Reason::VaultDeleted | Reason::VaultNotFound)
+                | Some(Reason::NamespaceDeleted | Reason::NamespaceNotFound)
+        );
+        if !is_reported_gone {
+            return Err(error.into());
+        }
+        if self.is_creating {
+            return Ok(());
+        }
+        let entity = client.verified_system_entity::<VaultEntity>(vault_key(self.vault)).await?;
+        match entity.map(|entity| entity.state) {
+            Some(VaultState::Deleting | VaultState::Deleted) => Ok(()),
+            _ => Err(Failure::failed(format!(
+                "vault {} is not deleted according to `_system`, but a node answered: {error}",
+                self.vault
+            ))),
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Namespace names against a lying node: only the current, proved mapping is accepted.
+
+use std::sync::Arc;
+
+use crate::support::chain::{Cluster, bundle, verifying};
+use crate::support::{Node, VAULT, start};
+use ledger_client::{Client, ClientError};
+use ledger_proof::VerifiedRead;
+use ledger_proof::system_entity::{NamespaceNameEntity, SystemEntity as _, namespace_name_key};
+use ledger_proto::v1;
+use ledger_types::{NamespaceId, StateKey};
+use tempfile::TempDir;
+
+const ACME: NamespaceId = VAULT.namespace;
+const RIVAL: NamespaceId = NamespaceId(8);
+
+struct Scene {
+    node: Arc<Node>,
+    cluster: Arc<Cluster>,
+    client: Client,
+    _state: TempDir,
+}
+
+impl Scene {
+    async fn new() -> Scene {
+        let state = tempfile::tempdir().unwrap();
+        let (node, address) = start().await;
+        let cluster = Cluster::new();
+        cluster.name_namespace(ACME, "acme");
+        cluster.name_namespace(RIVAL, "rival");
+        cluster.serve(&node);
+        let client = Client::connect(verifying(&address, state.path(), &bundle())).await.unwrap();
+        Scene { node, cluster, client, _state: state }
+    }
+
+    /// The honest proof of a name, as it is now.
+    fn proof_of(&self, name: &str) -> VerifiedRead {
+        self.cluster.system.lock().read(&[StateKey::entity(&namespace_name_key(name))], None)
+    }
+
+    /// The error of resolving `acme` if the node answers with this proof.
+    async fn refusal_of(&self, proof: &VerifiedRead) -> String {
+        let package = proof.encode();
+        self.node.verified.answer(move |_, _| {
+            Ok(v1::VerifiedGetResponse { package: package.clone(), height: 0 })
+        });
+        let error = self.client.verified_namespace_id("acme").await.unwrap_err();
+        assert!(error.is_verification_refusal(), "{error}");
+        error.to_string()
+    }
+}
+
+#[tokio::test]
+async fn name_lookup_proves_presence_and_absence() {
+    let Scene { node, client, _state, .. } = Scene::new().await;
+    assert_eq!(client.verified_namespace_id("acme").await.unwrap(), ACME);
+    assert_eq!(client.verified_namespace_name(RIVAL).await.unwrap().unwrap(), "rival");
+    assert_eq!(client.verified_namespace_name(NamespaceId(99)).await.unwrap(), None);
+    let error = client.verified_namespace_id("nobody").await.unwrap_err();
+    assert!(matches!(&error, ClientError::NamespaceAbsent(name) if name == "nobody"), "{error}");
+    let linearizable = i32::from(v1::ReadConsistency::Linearizable);
+    assert!(node.verified.seen.lock().iter().all(|request| request.consistency == linearizable));
+    for invalid in ["", "a\0b", &"x".repeat(5_000)] {
+        let error = client.verified_namespace_id(invalid).await.unwrap_err();
+        assert!(matches!(&error, ClientError::Config(why) if why.contains("name")), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn name_lookup_rejects_forged_mappings() {
+    let scene = Scene::new().await;
+    let said = scene.refusal_of(&scene.proof_of("rival")).await;
+    assert!(said.contains("proof of key 0"), "{said}");
+    let mut forged = scene.proof_of("acme");
+    forged.items[0].value = Some(NamespaceNameEntity { id: RIVAL }.encode());
+    assert!(scene.refusal_of(&forged).await.contains("is not the committed one"));
+    forged.items[0].value = None;
+    assert!(scene.refusal_of(&forged).await.contains("is present but has no value"));
+}
+
+#[tokio::test]
+async fn name_lookup_rejects_replay_after_name_reuse() {
+    let scene = Scene::new().await;
+    let old = scene.proof_of("acme");
+    assert_eq!(scene.client.verified_namespace_id("acme").await.unwrap(), ACME);
+    scene.cluster.name_namespace(RIVAL, "acme");
+    assert_eq!(scene.client.verified_namespace_id("acme").await.unwrap(), RIVAL);
+    assert!(scene.refusal_of(&old).await.contains("the note has 4 blocks, 5 are known"));
+
+    // A client that remembers nothing: the old block under the current checkpoint.
+    let scene = Scene::new().await;
+    let height = scene.proof_of("acme").block.header.height;
+    scene.cluster.name_namespace(RIVAL, "acme");
+    let key = [StateKey::entity(&namespace_name_key("acme"))];
+    let past = scene.cluster.system.lock().read_at(&key, Some(height), None);
+    assert!(scene.refusal_of(&past).await.contains("the header is of block 3, not 4"));
+}
