@@ -6,3 +6,4 @@ mod exports;
 mod first_hour;
 mod harness;
 mod lies;
+mod verified_output;

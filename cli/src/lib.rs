@@ -30,6 +30,7 @@ mod signals;
 mod stdio;
 mod survey;
 pub mod vaults;
+mod verified;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

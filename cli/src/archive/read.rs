@@ -13,7 +13,9 @@ use ledger_proof::system_entity::{
     CLUSTER_KEY, ClusterEntity, NamespaceEntity, SequenceEntity, SystemEntity, VaultEntity,
     namespace_key, sequence_key, vault_key,
 };
-use ledger_proof::{DecodeError, Reader, SavedBlock, TimeRule, TrustBundle, VerifiedValue};
+use ledger_proof::{
+    BlockHeader, DecodeError, Reader, SavedBlock, TimeRule, TrustBundle, VerifiedValue,
+};
 use ledger_types::{StateKey, VaultRef};
 use thiserror::Error;
 
@@ -95,6 +97,8 @@ pub(crate) struct Snapshot {
     pub(crate) bundle: TrustBundle,
     /// Length of each vault's largest block in bytes, in the form in which it is sent.
     pub(crate) largest_blocks: BTreeMap<VaultRef, usize>,
+    /// Header of each vault's last block.
+    pub(crate) last_headers: BTreeMap<VaultRef, BlockHeader>,
 }
 
 /// Reads and checks a whole snapshot, and hands out its parts. With a trust bundle, it must be that cluster's.
@@ -179,7 +183,7 @@ impl<R: Read> Files<'_, R> {
         let values = proved(&proof, &bundle, &keys, CLUSTER)?;
         let cluster: ClusterEntity = entity(&values, 0, CLUSTER)?;
         let SequenceEntity { next: next_namespace } = entity(&values, 1, CLUSTER)?;
-        let mut largest_blocks = BTreeMap::new();
+        let (mut largest_blocks, mut last_headers) = (BTreeMap::new(), BTreeMap::new());
         let (mut vaults, mut last) = (Vec::new(), None);
         let written = loop {
             let (name, bytes) = self.next()?;
@@ -195,6 +199,10 @@ impl<R: Read> Files<'_, R> {
             let mut follow = |part: Part| {
                 if let (Some(lineage), Part::Blocks(blocks)) = (&mut lineage, &part) {
                     blocks.iter().for_each(|(_, block)| lineage.follow(block));
+                }
+                if let Part::Blocks(blocks) = &part {
+                    last_headers
+                        .extend(blocks.last().map(|(_, one)| (one.header.vault, one.header)));
                 }
                 take(part)
             };
@@ -221,7 +229,7 @@ impl<R: Read> Files<'_, R> {
         if self.entries.next().is_some() {
             return Err(Fault::Damaged("a file follows the manifest".to_owned()));
         }
-        Ok(Snapshot { manifest, bundle, largest_blocks })
+        Ok(Snapshot { manifest, bundle, largest_blocks, last_headers })
     }
 
     /// Reads a vault; `None` if it was deleted before all of it was written.
