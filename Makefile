@@ -20,8 +20,8 @@ CARGO_TEST := export TMPDIR="$$(./xtask/test-directory.sh)"; $(CARGO)
 # Runs other targets, then lists the checks that they skipped.
 RUN_STEPS := ./xtask/report-skipped.sh $(MAKE) --no-print-directory
 CORES := $(shell getconf _NPROCESSORS_ONLN)
-# End-to-end tests mostly wait for elections and timeouts, so several share a core.
-E2E_THREADS ?= $(shell echo $$((3 * $(CORES))))
+# Many tests wait for elections and timeouts, so several share a core.
+TEST_THREADS ?= $(shell echo $$((3 * $(CORES))))
 # Ignored tests that have a command of their own: `cargo xtask chaos`, `hand-over`, `hostile` and `drill`.
 NOT_SOAK := --skip ::soak::soak --skip hand_overs::soak --skip all_at_once::soak --skip ::drill::
 
@@ -64,11 +64,11 @@ build: setup ## Build all binaries, including the benchmarks
 
 unit: setup
 	@./proof/python/install.sh
-	@$(CARGO_TEST) test-unit -- $(ARGS)
+	@$(CARGO_TEST) test-unit --no-fail-fast -- --test-threads=$(TEST_THREADS) $(ARGS)
 
 e2e: programs ## Run only the end-to-end tests (ARGS=NAME selects tests)
 	@./proof/python/install.sh
-	@$(CARGO_TEST) test-e2e -- --test-threads=$(E2E_THREADS) $(ARGS)
+	@$(CARGO_TEST) test-e2e -- --test-threads=$(TEST_THREADS) $(ARGS)
 
 long: programs ## Run only the tests that `make test` ignores (ARGS=NAME selects tests)
 	@./xtask/setup.sh --browser

@@ -389,6 +389,7 @@ async fn hand_over(count: usize, mut seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all"]
 async fn vaults_change_hands_under_kills_and_partitions_and_clients_notice_a_pause() {
     hand_over(TEST_COUNT, seed()).await;
 }

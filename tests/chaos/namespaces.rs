@@ -27,6 +27,7 @@ static MIX: Mix = Mix {
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all"]
 async fn cuts_by_the_kernel_are_survived() {
     let _slot = acquire_slot().await;
     let needed = "ip netns list && ip link add v0 type veth peer name v1 && \

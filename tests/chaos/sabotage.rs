@@ -68,11 +68,13 @@ async fn assert_noticed(point: &'static str, mix: &'static Mix, words: &[&str]) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all"]
 async fn an_acknowledgement_before_the_disk_is_noticed() {
     assert_noticed(EARLY_ACK, &KILLS_OF_ALL, LOST).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all"]
 async fn an_acknowledgement_before_the_sync_is_noticed() {
     if let Some(why) = Disk::missing() {
         return ledger_test_support::skip("chaos with full disks and power cuts", why);
@@ -81,11 +83,13 @@ async fn an_acknowledgement_before_the_sync_is_noticed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all"]
 async fn a_stale_read_is_noticed() {
     assert_noticed(STALE_READ, &CUTS, STALE).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all"]
 async fn a_leader_that_asks_nobody_before_it_reads_is_noticed() {
     assert_noticed(NO_BARRIER, &PAUSES, STALE).await;
 }

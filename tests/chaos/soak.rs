@@ -50,6 +50,7 @@ pub(crate) fn must_be_clean(report: &Report, nodes: &Nodes) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "make test-all"]
 async fn every_kind_of_fault_is_survived() {
     // Where nodes come and go, a round waits until replicas have moved, for up to minutes. That has long runs only.
     let all = Mix::by_name("all").expect("it is in the table");

@@ -88,6 +88,8 @@ impl Cluster {
     pub(crate) async fn start_as(nodes: usize, change: impl FnMut(&mut ServerSpec)) -> Cluster {
         let folder = tempfile::tempdir().unwrap();
         let mut specs = process::plan(server_program(), folder.path(), nodes).unwrap();
+        // Many tests crash a server on purpose, and symbolizing its backtrace takes seconds.
+        specs.iter_mut().for_each(|spec| set_variable(spec, "RUST_BACKTRACE", Some("0")));
         specs.iter_mut().for_each(change);
         let is_closed = is_closed_by_harness();
         if is_closed {

@@ -157,6 +157,7 @@ async fn a_browser_checks_files(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-all"]
 async fn people_see_the_cluster_and_check_its_proofs_in_a_browser() {
     if !may_be_open() {
         return;

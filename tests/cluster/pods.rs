@@ -19,6 +19,7 @@ use super::harness::*;
 const SNAPSHOT: &str = "/data/backups/snapshot-20240115.tar.gz";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-all"]
 async fn pods_of_the_manifest_found_a_cluster_and_are_operated_as_the_guide_says() {
     let needed = "ip link add br0 type bridge && mount -t tmpfs tmpfs /run && setpriv --version";
     let run = || run_isolated("cluster::pods::inside_of_namespaces", needed);

@@ -47,6 +47,7 @@ impl Python {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-all"]
 async fn a_client_without_our_code_finds_its_way_on_every_node() {
     let Some(python) = Python::find() else { return };
     let cluster = Cluster::start(3).await;
@@ -57,6 +58,7 @@ async fn a_client_without_our_code_finds_its_way_on_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-all"]
 async fn the_python_example_works_with_stubs_made_from_the_protocol_files() {
     let Some(python) = Python::find() else { return };
     let cluster = Cluster::start(1).await;

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use clap::Args;
 use ledger_client::{Client, ClientConfig, PINNED_BUNDLE_FILE, TrustSource};
-use ledger_proof::TrustBundle;
 use ledger_proof::display::rfc3339;
 use ledger_types::VaultRef;
 use serde_json::json;

@@ -345,6 +345,7 @@ impl Besieged {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "make test-all"]
 async fn all_hostile_clients_at_once_harm_no_node() {
     let besieged = Besieged::start().await;
     let siege = Siege::begin(&besieged.victims);

@@ -184,8 +184,6 @@ fn entity<E: SystemEntity>(proof: &VerifiedGet, place: usize) -> Result<E, Failu
     }
 }
 
-}
-
 fn show(
     global: &GlobalOptions,
     file: &Path,
