@@ -20,6 +20,7 @@ use ledger_shard_core::effects::{
     ReplicaStatus, Role, SnapshotPhase, StoppedReplica,
 };
 use ledger_shard_core::entry::Command;
+use ledger_shard_core::quorum_contact::{ContactLimits, QuorumContact};
 use ledger_shard_core::quorum_recovery::QuorumRecovery;
 use ledger_shard_core::snapshot::SnapshotId;
 use ledger_shard_core::view::{Family, RowWrite};
@@ -48,6 +49,7 @@ pub(crate) struct HandleState {
     pub(crate) snapshots: Arc<SnapshotStore>,
     pub(crate) rooms: Arc<DiskRooms>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) contact_limits: ContactLimits,
     pub(crate) closed: AtomicBool,
 }
 
@@ -134,6 +136,29 @@ impl ShardHandle {
         self.shared.metrics.reads.fetch_add(1, Ordering::Relaxed);
         let waiting = Waiter::new(completion, Refusal::NotLeader(None), permit);
         self.send(Event::Read { shard, deadline_ms, waiting });
+    }
+
+    /// Returns the monotonic time as of which the replica here is known to have applied everything that its shard had
+    /// committed; `None` if there is no such time. Starts a probe if one is due, which wakes a hibernated shard. See
+    /// [`crate::quorum_contact`].
+    pub fn probe_quorum(&self, shard: ShardId) -> Option<u64> {
+        let gauges = self.line(shard, |line| line.gauges.clone())?;
+        let (now_ms, limits) = (self.monotonic_ms(), self.contact_limits());
+        let (is_due, confirmed_ms) = {
+            let mut contact = gauges.contact.lock();
+            (contact.begin_probe(now_ms, limits), contact.confirmed_ms())
+        };
+        if is_due {
+            let done =
+                move |result: Result<u64, _>| gauges.contact.lock().end_probe(result.is_ok());
+            self.read(shard, now_ms + limits.probe_interval_ms, Box::new(done));
+        }
+        confirmed_ms
+    }
+
+    /// The time limits of quorum contact on this node.
+    pub fn contact_limits(&self) -> ContactLimits {
+        self.shared.contact_limits
     }
 
     /// Accepts messages from another node. Over the limit they are dropped, which Raft tolerates.
@@ -282,6 +307,11 @@ impl ShardHandle {
         self.shared.damages.detail(shard)
     }
 
+    /// True if the replica here is so damaged that it applies no entries.
+    pub fn is_apply_stopped(&self, shard: ShardId) -> bool {
+        self.shared.damages.is_stopped(shard)
+    }
+
     /// The status of every shard on this node, by number.
     pub fn statuses(&self) -> Vec<Arc<ReplicaStatus>> {
         self.shared.statuses.read().values().map(StatusLine::current).collect()
@@ -377,6 +407,7 @@ struct Gauges {
     /// Reads answered here since the start.
     reads: AtomicU64,
     vaults: BusyVaults,
+    contact: Mutex<QuorumContact>,
 }
 
 #[derive(Debug)]

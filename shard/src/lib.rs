@@ -103,6 +103,7 @@ pub use ledger_shard_core::query::{
     Page, PageLimits, ProvedList, QueryError, Relationship, RelationshipQuery, ResourceQuery,
     StateProof, StoredBlock,
 };
+pub use ledger_shard_core::quorum_contact;
 pub use ledger_shard_core::quorum_recovery::QuorumRecovery;
 pub use ledger_shard_core::refused_message::MessageFault;
 pub use ledger_shard_core::rows::{

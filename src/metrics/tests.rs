@@ -10,6 +10,7 @@ use crate::membership::PeerMetricsReading;
 
 fn statuses() -> Vec<ReplicaStatus> {
     let status = |shard: u64, role: Role| ReplicaStatus {
+        leaderless_ms: 0,
         shard: ShardId(shard),
         replica_id: ReplicaId(shard + 1),
         role,

@@ -480,8 +480,11 @@ pub struct ReplicaStatus {
     pub replica_id: ReplicaId,
     pub role: Role,
     pub term: u64,
-    /// The leader's node, if one is known.
+    /// The leader's node, if one was heard from within an election timeout. A leader steps down within two election
+    /// timeouts of losing its quorum.
     pub leader: Option<NodeId>,
+    /// Milliseconds since the replica last led or heard from a leader, or else since it started.
+    pub leaderless_ms: u64,
     /// Commit index.
     pub commit: u64,
     /// Applied index.

@@ -18,6 +18,7 @@ pub mod key_values;
 pub mod leadership_transfers;
 mod node_core;
 pub mod query;
+pub mod quorum_contact;
 pub mod quorum_recovery;
 mod raft_state;
 pub mod refused_message;

@@ -105,6 +105,8 @@ pub(crate) struct RaftReplica {
     apply_sent: u64,
     applied: u64,
     ticks_leading: u32,
+    /// Ticks since this replica last led or received a message from its leader.
+    ticks_leaderless: usize,
     /// Raft was asked to campaign because a request needs a leader; once per start.
     has_campaigned: bool,
     /// While this replica leads: progress in making the newest configuration durable everywhere.
@@ -150,6 +152,7 @@ impl RaftReplica {
         }
         // First, because raft's own tick may reset the record of recently active followers.
         let mut stirred = self.tick_leading(lagging_nodes, full_nodes);
+        stirred |= self.tick_leaderless();
         self.keep_from_campaigning();
         stirred |= self.raw.tick();
         self.keep_election_timeout();
@@ -212,6 +215,7 @@ impl RaftReplica {
             self.keep_election_timeout();
         }
         if self.raw.raft.leader_id == message.from.0 {
+            self.ticks_leaderless = 0;
             self.leader_log_floor = self.leader_log_floor.max(message.log_floor);
             self.heard_commit = self.heard_commit.max(Some(reported.max(message.commit)));
         }
@@ -514,9 +518,9 @@ impl RaftReplica {
         self.table.get(&id).or_else(|| self.unknown_peers.get(&id)).copied()
     }
 
-    /// The node of the leader, if it is known.
+    /// The node of the leader, if it is known and not silent.
     fn leader_node(&self) -> Option<NodeId> {
-        self.node_of(self.raw.raft.leader_id)
+        self.node_of(self.raw.raft.leader_id).filter(|_| !self.is_leader_silent())
     }
 
     /// Checks what always holds, whatever others send, in release builds too: a replica that breaks it would tell others

@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 use crossbeam::channel::{Receiver, unbounded};
 use ledger_shard_core::apply::{Applier, ApplyConfig, ApplyOutput};
 use ledger_shard_core::effects::{Effects, ReplicaBoot, ReplicaStatus};
+use ledger_shard_core::quorum_contact::ContactLimits;
 use ledger_shard_core::{CoreConfig, NodeCore};
 use ledger_types::NodeId;
 use parking_lot::Mutex;
@@ -245,6 +246,7 @@ fn shared_state(
         snapshots,
         rooms,
         clock: parts.clock.clone(),
+        contact_limits: ContactLimits::of(&config.core),
         closed: AtomicBool::new(false),
     };
     Ok((state, events))

@@ -69,6 +69,23 @@ impl RaftReplica {
         }
     }
 
+    /// Counts the ticks without a leader. True if the leader has just become silent.
+    pub(super) fn tick_leaderless(&mut self) -> bool {
+        let was_silent = self.is_leader_silent();
+        self.ticks_leaderless = match self.raw.raft.state {
+            StateRole::Leader => 0,
+            _ => self.ticks_leaderless.saturating_add(1),
+        };
+        self.is_leader_silent() && !was_silent
+    }
+
+    /// True if no leader was heard from for longer than any election timeout. raft forgets a leader only by campaigning,
+    /// which learners, removed replicas and damaged ones do not do.
+    pub(super) fn is_leader_silent(&self) -> bool {
+        self.raw.raft.state != StateRole::Leader
+            && self.ticks_leaderless > self.longest_election_timeout()
+    }
+
     /// True if a replica is far behind its leader. Its node is busy catching up, and would be a slow leader of its
     /// other shards.
     pub(crate) fn is_catching_up(&self) -> bool {
@@ -245,7 +262,33 @@ fn is_time_to_transfer(ticks_leading: u32, interval: u32, window: u32) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ledger_types::ShardId;
+    use raft::eraftpb::MessageType;
+
     use super::*;
+    use crate::CoreConfig;
+    use crate::effects::{Now, ReplicaBoot};
+    use crate::replica::tests::{report, table};
+
+    #[test]
+    fn learner_stops_reporting_a_silent_leader() {
+        let mut boot = ReplicaBoot::new_shard(ShardId(1), ReplicaId(1), table(1..=3));
+        (boot.conf_state.voters, boot.conf_state.learners) = (vec![2, 3], vec![1]);
+        let mut learner = RaftReplica::new(boot, &CoreConfig::default());
+        let heartbeat = |learner: &mut RaftReplica| {
+            report(learner, 2, MessageType::MsgHeartbeat, |_| ()).changed[0].leader
+        };
+        assert_eq!(heartbeat(&mut learner), Some(NodeId(2)));
+        let mut effects = Effects::default();
+        for _ in 0..2 * learner.config.election_ticks {
+            assert!(effects.changed.is_empty(), "a voter may still be waiting for this leader");
+            if learner.tick(&BTreeSet::new(), &BTreeSet::new()) {
+                learner.collect(Now::default(), &mut effects);
+            }
+        }
+        assert_eq!((effects.changed[0].leader, effects.changed[0].leaderless_ms), (None, 1_000));
+        assert_eq!(heartbeat(&mut learner), Some(NodeId(2)));
+    }
 
     #[test]
     fn leadership_is_transferred_at_intervals_of_any_length() {

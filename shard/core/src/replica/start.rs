@@ -115,6 +115,7 @@ impl RaftReplica {
             apply_sent: boot.applied,
             applied: boot.applied,
             ticks_leading: 0,
+            ticks_leaderless: 0,
             has_campaigned: false,
             conf_durability: ConfDurability::Unknown,
             incoming: None,

@@ -24,6 +24,7 @@ impl RaftReplica {
             role,
             term,
             leader,
+            leaderless_ms: self.ticks_leaderless as u64 * self.config.tick_ms,
             commit: log.committed,
             applied: self.applied,
             last_index: log.last_index(),
