@@ -89,12 +89,19 @@ pub enum Failure {
     NameTaken(String),
     #[error("namespace 0 belongs to the cluster and cannot be written")]
     SystemNamespace,
-    #[error("shard {shard} is led by another node")]
+    #[error("shard {shard} {}", match leader {
+        Some(_) => "is led by another node",
+        None => "has no leader, or this node cannot reach it",
+    })]
     NotLeader {
         shard: ShardId,
         /// Its leader, as far as this node knows.
         leader: Option<Target>,
     },
+    #[error(
+        "this node cannot confirm with a quorum that its replica of shard {shard} is current; retry on another node"
+    )]
+    NoQuorum { shard: ShardId },
     #[error("the vault is owned by another shard or under another epoch")]
     WrongShard {
         /// The epoch that the owner reported.

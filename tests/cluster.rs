@@ -51,6 +51,7 @@ mod cluster {
     mod operators;
     mod organizations;
     mod page;
+    mod partitions;
     mod past_proofs;
     mod pods;
     mod points;

@@ -135,7 +135,8 @@ fn next_step(error: &ClientError) -> Option<&'static str> {
         None => {}
     }
     match (error, error.reason()) {
-        (ClientError::DeadlineExceeded { .. }, _) | (_, Some(Reason::NoLeader)) => {
+        (ClientError::DeadlineExceeded { .. }, _)
+        | (_, Some(Reason::NoLeader | Reason::NoQuorum)) => {
             Some("`cluster-status` says which nodes and shards work")
         }
         (_, Some(Reason::NamespaceNotFound)) => Some("`namespace list` shows those that exist"),

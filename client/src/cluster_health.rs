@@ -3,7 +3,7 @@
 //! Owns the result and its exit codes. Pure: must never ask a node. Nodes are called by their names everywhere;
 //! their numbers are only used to match answers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ledger_proto::v1;
 use serde_json::{Value, json};
@@ -14,6 +14,13 @@ use crate::error::ClientError;
 
 #[cfg(test)]
 mod example;
+mod shard;
+
+use shard::ShardView;
+pub use shard::{Outage, ShardHealth};
+
+/// Distinct shard problems that the headline names. The rest is only counted.
+const PROBLEMS_NAMED_MAX: usize = 3;
 
 /// The cluster as all answers together describe it.
 #[derive(Debug)]
@@ -43,44 +50,38 @@ pub struct NodeHealth {
     pub behind: Option<u64>,
 }
 
-/// A shard.
-#[derive(Clone, Debug, Default)]
-pub struct ShardHealth {
-    /// Its number.
-    pub number: u64,
-    /// Name of its leader, if a node knows one.
-    pub leader: Option<String>,
-    /// Names of its voters.
-    pub voters: Vec<String>,
-    /// Vaults that it owns.
-    pub vaults: u64,
-    /// A majority of its voters runs.
-    pub has_majority: bool,
-    /// It would still have one without any one of them.
-    pub has_spare: bool,
-    /// What is wrong, or what to do about it.
-    pub problem: Option<String>,
-}
-
 /// How bad it is. The value is the exit code.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Severity {
-    /// Everything works and everything is there.
+    /// Writes succeed, and every shard has its configured redundancy.
     Fine = 0,
     /// Everything works, with less redundancy or speed.
     Degraded = 10,
-    /// Some shard has no majority and takes no writes.
-    NoMajority = 11,
+    /// Some shard or vault takes no writes.
+    NoWrites = 11,
 }
 
 impl NodeHealth {
-    /// True if it answers and is ready.
+    /// True if it answers, is ready, and has disk space.
     pub fn is_fine(&self) -> bool {
+        self.is_ready() && !self.is_disk_low()
+    }
+
+    fn is_ready(&self) -> bool {
         let is_ready = |node: &v1::NodeSummary| {
             node.state() == v1::NodeState::Ready && node.not_ready.is_empty()
         };
         self.summary.as_ref().is_some_and(is_ready)
+    }
+
+    fn is_disk_low(&self) -> bool {
+        let level = self.summary.as_ref().map(v1::NodeSummary::disk_level);
+        matches!(level, Some(v1::DiskLevel::Low | v1::DiskLevel::Full))
+    }
+
+    fn has_diverged(&self) -> bool {
+        self.summary.as_ref().is_some_and(|node| node.diverged_vaults > 0)
     }
 
     /// `ready`, or what the node does instead.
@@ -88,10 +89,7 @@ impl NodeHealth {
         match (&self.summary, self.silent_seconds) {
             (None, None | Some(0)) => "unreachable".to_owned(),
             (None, Some(seconds)) => format!("unreachable {seconds} s"),
-            (Some(summary), _) => match summary.state() {
-                v1::NodeState::Ready if !summary.not_ready.is_empty() => "not ready".to_owned(),
-                state => state.as_str_name().trim_start_matches("NODE_STATE_").to_lowercase(),
-            },
+            (Some(summary), _) => node_state(summary),
         }
     }
 
@@ -122,15 +120,8 @@ impl ClusterHealth {
         let nodes = nodes(&statuses);
         let names: BTreeMap<u64, &str> =
             nodes.iter().map(|node| (node.number, node.name.as_str())).collect();
-        // The newest entry for each shard: a node's copy of the metadata may be old.
-        let mut placed: BTreeMap<u64, &v1::ShardPlacement> = BTreeMap::new();
-        for placement in statuses.iter().flat_map(|status| &status.shards) {
-            let known = placed.entry(placement.shard).or_insert(placement);
-            if (placement.epoch, placement.vaults_count) > (known.epoch, known.vaults_count) {
-                *known = placement;
-            }
-        }
-        let shards = placed.into_values().map(|placement| shard(placement, &statuses, &names));
+        let placements = placements(&statuses);
+        let shards = placements.values().map(|one| ShardView::new(one, &statuses, &names).health());
         let shards = shards.collect();
         ClusterHealth { nodes, shards }
     }
@@ -142,14 +133,13 @@ impl ClusterHealth {
 
     /// How bad it is.
     pub fn severity(&self) -> Severity {
-        let has_problem = self.shards.iter().any(|shard| shard.problem.is_some());
-        let has_diverged = self.diverged_vaults() > 0;
-        match self.shards.iter().all(|shard| shard.has_majority) {
-            false => Severity::NoMajority,
-            true if self.shards.is_empty() || has_problem || has_diverged => Severity::Degraded,
-            true if self.nodes.iter().all(NodeHealth::is_fine) => Severity::Fine,
-            true => Severity::Degraded,
+        if self.shards.iter().any(|shard| shard.outage.is_some()) {
+            return Severity::NoWrites;
         }
+        let is_fine = !self.shards.is_empty()
+            && self.shards.iter().all(|shard| shard.problem.is_none())
+            && self.nodes.iter().all(|node| node.is_fine() && !node.has_diverged());
+        if is_fine { Severity::Fine } else { Severity::Degraded }
     }
 
     /// One sentence about the state, and one about what is safe.
@@ -161,7 +151,7 @@ impl ClusterHealth {
             }
             Severity::Fine => vec![self.size()],
             Severity::Degraded => self.findings(),
-            Severity::NoMajority => self.lost(),
+            Severity::NoWrites => self.outages(),
         };
         let word = if severity == Severity::Fine { "OK" } else { "DEGRADED" };
         format!("{word}: {}. {}", findings.join(", "), self.advice())
@@ -176,6 +166,7 @@ impl ClusterHealth {
                 "voters": shard.voters,
                 "vaults": shard.vaults,
                 "has_majority": shard.has_majority,
+                "takes_writes": shard.outage.is_none(),
                 "problem": shard.problem,
             })
         });
@@ -196,8 +187,8 @@ impl ClusterHealth {
             (Severity::Fine, false) => {
                 "There is no spare replica: a stopped node stops its shards."
             }
-            (_, true) => "One more node may be stopped.",
-            (_, false) => "Do not stop a node.",
+            (Severity::Degraded, true) => "One more node may be stopped.",
+            _ => "Do not stop a node.",
         }
     }
 
@@ -208,8 +199,8 @@ impl ClusterHealth {
         counts.map(|(count, what)| counted(count, what)).join(", ")
     }
 
-    /// What has no majority.
-    fn lost(&self) -> Vec<String> {
+    /// What takes no writes, and why.
+    fn outages(&self) -> Vec<String> {
         let data = || self.shards.iter().filter(|shard| shard.number != 0);
         let lost = || data().filter(|shard| !shard.has_majority);
         let mut findings = Vec::new();
@@ -217,18 +208,26 @@ impl ClusterHealth {
             findings.push("the metadata shard 0 has no majority".to_owned());
         }
         if lost().next().is_some() {
-            let vaults: u64 = lost().map(|shard| shard.vaults).sum();
             let have = if lost().count() == 1 { "has" } else { "have" };
             let shards =
                 format!("{} of {}", lost().count(), counted(data().count() as u64, "shard"));
             findings.push(format!("{shards} {have} no majority"));
-            let take = if vaults == 1 { "takes" } else { "take" };
-            findings.push(format!("{} {take} no writes", counted(vaults, "vault")));
+        }
+        findings.extend(self.shard_problems(|shard| shard.has_majority && shard.outage.is_some()));
+        let vaults = data().map(|shard| match shard.outage {
+            Some(Outage::Shard) => shard.vaults,
+            Some(Outage::Vaults(count)) => count,
+            None => 0,
+        });
+        match vaults.fold(0, u64::saturating_add) {
+            0 => {}
+            1 => findings.push("1 vault takes no writes".to_owned()),
+            count => findings.push(format!("{count} vaults take no writes")),
         }
         findings
     }
 
-    /// What is wrong although every shard has a majority.
+    /// What is wrong although writes succeed.
     fn findings(&self) -> Vec<String> {
         let mut findings = Vec::new();
         let mut about = |nodes: Vec<&str>, what: &str| match nodes[..] {
@@ -241,23 +240,58 @@ impl ClusterHealth {
             nodes.map(|node| node.name.as_str()).collect()
         };
         about(named(|node| node.summary.is_none()), "unreachable");
-        about(named(|node| node.summary.is_some() && !node.is_fine()), "not ready");
-        let problems = self.shards.iter().filter(|shard| shard.problem.is_some()).count() as u64;
-        if problems > 0 {
-            let have = if problems == 1 { "has" } else { "have" };
-            findings.push(format!("{} {have} a problem", counted(problems, "shard")));
-        }
-        let diverged = self.diverged_vaults();
-        if diverged > 0 {
-            findings.push(format!("{} diverged on some node", counted(diverged, "vault")));
-        }
+        about(named(|node| node.summary.is_some() && !node.is_ready()), "not ready");
+        about(named(NodeHealth::is_disk_low), "low on disk space");
+        about(named(NodeHealth::has_diverged), "holding diverged vaults");
+        findings.extend(self.shard_problems(|_| true));
         findings
     }
 
-    fn diverged_vaults(&self) -> u64 {
-        let summaries = self.nodes.iter().filter_map(|node| node.summary.as_ref());
-        summaries.map(|node| node.diverged_vaults).sum()
+    /// The problems of the selected shards, with equal ones merged.
+    fn shard_problems(&self, is_selected: fn(&ShardHealth) -> bool) -> Vec<String> {
+        let mut by_problem: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+        for shard in self.shards.iter().filter(|shard| is_selected(shard)) {
+            if let Some(problem) = &shard.problem {
+                by_problem.entry(problem).or_default().push(shard.number);
+            }
+        }
+        let named = by_problem.iter().take(PROBLEMS_NAMED_MAX);
+        let named = named.map(|(problem, shards)| match shards[..] {
+            [shard] => format!("shard {shard}: {problem}"),
+            _ => format!("{} shards: {problem}", shards.len()),
+        });
+        let others: usize = by_problem.values().skip(PROBLEMS_NAMED_MAX).map(Vec::len).sum();
+        let others =
+            (others > 0).then(|| format!("problems in {}", counted(others as u64, "more shard")));
+        named.chain(others).collect()
     }
+}
+
+/// `ready`, or what a node that answered does instead.
+pub fn node_state(node: &v1::NodeSummary) -> String {
+    match node.state() {
+        v1::NodeState::Ready if !node.not_ready.is_empty() => "not ready".to_owned(),
+        state => {
+            state.as_str_name().trim_start_matches("NODE_STATE_").to_lowercase().replace('_', " ")
+        }
+    }
+}
+
+/// The placement of each shard. A node's copy of the metadata may be old, so the newest entry counts. The fields that only
+/// some nodes set are merged.
+fn placements(statuses: &[&v1::GetStatusResponse]) -> BTreeMap<u64, v1::ShardPlacement> {
+    let mut placed: BTreeMap<u64, v1::ShardPlacement> = BTreeMap::new();
+    for other in statuses.iter().flat_map(|status| &status.shards) {
+        let known = placed.entry(other.shard).or_insert_with(|| other.clone());
+        let is_newer = (other.epoch, other.vaults_count) > (known.epoch, known.vaults_count);
+        *known = v1::ShardPlacement {
+            voters_wanted: known.voters_wanted.max(other.voters_wanted),
+            is_recovering: known.is_recovering || other.is_recovering,
+            stalled_vaults: known.stalled_vaults.max(other.stalled_vaults),
+            ..if is_newer { other.clone() } else { known.clone() }
+        };
+    }
+    placed
 }
 
 /// All nodes by name: those in the metadata, and those that answer and are not in there yet.
@@ -305,73 +339,6 @@ fn nodes(statuses: &[&v1::GetStatusResponse]) -> Vec<NodeHealth> {
 
 fn groups<'a>(statuses: &'a [&v1::GetStatusResponse]) -> impl Iterator<Item = &'a v1::GroupStatus> {
     statuses.iter().flat_map(|status| status.system.iter().chain(&status.groups))
-}
-
-fn shard(
-    placement: &v1::ShardPlacement,
-    statuses: &[&v1::GetStatusResponse],
-    names: &BTreeMap<u64, &str>,
-) -> ShardHealth {
-    let name =
-        |node: &u64| names.get(node).map_or_else(|| format!("#{node}"), |name| (*name).to_owned());
-    let replicas: BTreeMap<u64, &v1::GroupStatus> = statuses
-        .iter()
-        .filter_map(|status| {
-            let mut all = status.system.iter().chain(&status.groups);
-            let replica = all.find(|group| group.group == placement.shard)?;
-            Some((status.node.as_ref()?.node_id, replica))
-        })
-        .collect();
-    let running = |set: &[u64]| set.iter().filter(|node| replicas.contains_key(node)).count();
-    let sets: Vec<&[u64]> = [&placement.voters[..], &placement.voters_outgoing[..]]
-        .into_iter()
-        .filter(|set| !set.is_empty())
-        .collect();
-    let lacking =
-        |set: &[u64], spare: usize| (set.len() / 2 + 1 + spare).saturating_sub(running(set));
-    let has_majority = sets.iter().all(|set| lacking(set, 0) == 0);
-    let has_spare = sets.iter().all(|set| lacking(set, 1) == 0);
-    let leader = replicas.values().filter(|one| one.leader_node_id != 0);
-    let leader = leader.max_by_key(|one| one.term).map(|one| one.leader_node_id);
-    // The last leader that a survivor knew may be down.
-    let leader = leader.filter(|leader| has_majority && replicas.contains_key(leader));
-    let damaged: Vec<String> = replicas
-        .iter()
-        .filter(|(_, replica)| !replica.damage.is_empty())
-        .map(|(node, _)| name(node))
-        .collect();
-    let problem = if !has_majority {
-        let set = sets.iter().find(|set| lacking(set, 0) > 0).copied().unwrap_or_default();
-        let down = set.iter().filter(|node| !replicas.contains_key(node)).map(name).collect();
-        Some(to_start(down, lacking(set, 0)))
-    } else if !damaged.is_empty() && damaged.len() == replicas.len() {
-        Some("every replica is damaged; see docs/operations/vault-repair.md".to_owned())
-    } else if !damaged.is_empty() {
-        Some(format!("damaged on {}, which gets it anew", joined(&damaged, "and")))
-    } else if leader.is_none() && replicas.values().any(|replica| !replica.is_asleep) {
-        Some("elects a leader".to_owned())
-    } else {
-        None
-    };
-    ShardHealth {
-        number: placement.shard,
-        leader: leader.as_ref().map(name),
-        voters: placement.voters.iter().map(name).collect::<BTreeSet<_>>().into_iter().collect(),
-        vaults: placement.vaults_count,
-        has_majority,
-        has_spare,
-        problem,
-    }
-}
-
-/// Which nodes to start so that a shard has a majority again.
-fn to_start(down: Vec<String>, needed: usize) -> String {
-    match (down.len(), needed) {
-        (1, _) => format!("start node {}", down[0]),
-        (_, 1) => format!("start node {}", joined(&down, "or")),
-        (all, needed) if all == needed => format!("start nodes {}", joined(&down, "and")),
-        (_, needed) => format!("start {needed} of the nodes {}", joined(&down, "and")),
-    }
 }
 
 /// `1 vault`, `2 vaults`.
@@ -443,7 +410,7 @@ mod tests {
             }
         }
         let health = ClusterHealth::of(&all);
-        assert_eq!(health.severity(), Severity::NoMajority);
+        assert_eq!(health.severity(), Severity::NoWrites);
         assert_eq!(health.shards[1].problem.as_deref(), Some("start node 3 or 4"));
     }
 
@@ -463,6 +430,89 @@ mod tests {
         assert_eq!(electing.shards[1].problem.as_deref(), Some("elects a leader"));
         let damaged = with(|shard| shard.damage = "block 7".to_owned());
         assert!(damaged.shards[1].problem.as_ref().unwrap().starts_with("every replica"));
+    }
+
+    /// Exit code and headline of three nodes and one data shard, after a change to the answers of these nodes.
+    fn changed(nodes: &[usize], change: impl Fn(&mut v1::GetStatusResponse)) -> (u8, String) {
+        let mut all = answers(3, &[], &[&[1, 2, 3], &[1, 2, 3]]);
+        nodes.iter().for_each(|node| change(all[*node].status.as_mut().unwrap()));
+        let health = ClusterHealth::of(&all);
+        (health.severity() as u8, health.headline())
+    }
+
+    #[track_caller]
+    fn assert_reported((code, headline): (u8, String), expected_code: u8, finding: &str) {
+        assert!(code == expected_code && headline.contains(finding), "{code}: {headline}");
+        assert!(headline.ends_with("Do not stop a node."), "{headline}");
+    }
+
+    fn disk(level: v1::DiskLevel) -> impl Fn(&mut v1::GetStatusResponse) {
+        move |status| status.node.as_mut().unwrap().set_disk_level(level)
+    }
+
+    #[test]
+    fn disk_space_is_an_outage_exactly_when_writes_fail() {
+        use v1::DiskLevel::{Full, Low};
+        assert_reported(changed(&[2], disk(Low)), 10, "node 2 is low on disk space");
+        assert_reported(changed(&[2], disk(Full)), 10, "2 shards: the disk is full on node 2");
+        assert_reported(changed(&[1, 2], disk(Low)), 11, "disk space is low on nodes 1 and 2");
+        assert_reported(changed(&[0], disk(Full)), 11, "disk space is low on node 0");
+        let with_node_down = |level| {
+            let mut all = answers(3, &[3], &[&[1, 2, 3]]);
+            disk(level)(all[1].status.as_mut().unwrap());
+            ClusterHealth::of(&all).severity()
+        };
+        assert_eq!([Low, Full].map(with_node_down), [Severity::Degraded, Severity::NoWrites]);
+    }
+
+    #[test]
+    fn outages_of_a_running_majority_are_named() {
+        let partitioned = changed(&[0, 1, 2], |status| {
+            (status.groups[1].leader_node_id, status.groups[1].is_leaderless) = (0, true);
+        });
+        assert_reported(partitioned, 11, "shard 1: no leader is elected on nodes 0, 1 and 2");
+        let stopped = changed(&[0], |status| status.groups[1].is_stopped = true);
+        assert_reported(stopped, 11, "shard 1: damaged and stopped on node 0");
+        let diverged = changed(&[0], |status| status.groups[1].diverged_vaults = 1);
+        assert_reported(diverged, 11, "on the leader, node 0, 1 vault takes no writes");
+        let stalled = changed(&[1], |status| status.shards[1].stalled_vaults = 2);
+        assert_reported(stalled, 11, "shard 1: a vault move is stalled, 2 vaults take no writes");
+        let recovering = changed(&[1], |status| status.shards[1].is_recovering = true);
+        assert_reported(recovering, 11, "until the quorum recovery ends, 3 vaults");
+        let all_in = |state| changed(&[0, 1, 2], |one| one.node.as_mut().unwrap().set_state(state));
+        assert_reported(all_in(v1::NodeState::Draining), 11, "2 shards: shutting down on nodes");
+        assert_reported(all_in(v1::NodeState::NoQuorum), 11, "shard 0: no quorum responds");
+    }
+
+    #[test]
+    fn voter_that_is_no_current_copy_degrades_its_shard() {
+        let lagging = changed(&[2], |status| status.groups[1].is_lagging = true);
+        assert_reported(lagging, 10, "shard 1: the replica lags behind on node 2");
+        let cut_off = changed(&[2], |status| status.groups[1].is_leaderless = true);
+        assert_reported(cut_off, 10, "shard 1: no contact with the leader on node 2");
+        let diverged = changed(&[2], |status| status.groups[1].diverged_vaults = 1);
+        assert_reported(diverged, 10, "shard 1: vaults are in quarantine on node 2");
+        let missing = changed(&[2], |status| status.groups.truncate(1));
+        assert_reported(missing, 10, "shard 1: the replica is missing on node 2");
+        // Node 4 was removed from the cluster, and its replica is not replaced yet.
+        assert_reported(headline(3, &[], &[&[1, 2, 3], &[1, 2, 4]]), 10, "missing on node #4");
+    }
+
+    #[test]
+    fn redundancy_is_compared_with_the_replication_factor() {
+        let status = |nodes, voters: &[u64], outgoing: &[u64]| {
+            let mut all = answers(nodes, &[], &[&[1], voters]);
+            for status in all.iter_mut().filter_map(|one| one.status.as_mut().ok()) {
+                status.shards[1].voters_outgoing = outgoing.to_vec();
+            }
+            all[0].status.as_mut().unwrap().shards[1].voters_wanted = 3;
+            let health = ClusterHealth::of(&all);
+            (health.severity() as u8, health.headline())
+        };
+        assert_reported(status(1, &[1], &[]), 10, "shard 1: 1 of 3 replicas; add nodes");
+        assert_reported(status(3, &[1], &[]), 10, "shard 1: 1 of 3 replicas. ");
+        assert_reported(status(3, &[1, 2, 3], &[1]), 10, "1 of 3 replicas");
+        assert_eq!(status(3, &[1, 2, 3], &[]).0, 0);
     }
 
     #[test]

@@ -44,6 +44,8 @@ reasons! {
     NotLeader = "NOT_LEADER",
     /// The shard has no leader at the moment. Nothing was done.
     NoLeader = "NO_LEADER",
+    /// The node is partitioned from the shard's quorum or far behind it, so it serves no watch. Another node may.
+    NoQuorum = "NO_QUORUM",
     /// The vault has moved to another shard. Nothing was done.
     WrongShard = "WRONG_SHARD",
     /// The node does not serve yet.

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ledger_proto::method::{BoundedMessage, Effect, Method};
 use ledger_types::VaultRef;
-use tonic::Streaming;
+use tonic::{Response, Streaming};
 
 use crate::config::ClientConfig;
 use crate::error::ClientError;
@@ -151,14 +151,14 @@ impl Transport {
         method: Method<Q, R>,
         route: Route,
         request: &Q,
-    ) -> Result<Streaming<R>, ClientError> {
+    ) -> Result<Response<Streaming<R>>, ClientError> {
         let request = Bytes::from(request.encode_to_vec());
         let open = |node: Arc<Node>, _| {
             let body = request.clone();
             async move { node.open_stream(method, body).await }
         };
         let mut progress = self.begin(CallKind { route, effect: method.rpc().effect });
-        Ok(self.attempts(&mut progress, open).await?.into_inner())
+        self.attempts(&mut progress, open).await
     }
 
     /// Makes a call to one node, once, without trying others.

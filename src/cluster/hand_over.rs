@@ -27,6 +27,8 @@ pub(super) use request::{StoredEntities, adopted_bytes, check_accepted, measure_
 
 /// Pause between checks when nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A hand-over whose record has not changed for this long is stalled. Each step normally takes milliseconds.
+const STALL_TIME: Duration = Duration::from_secs(5);
 /// Most hand-overs that are driven at the same time; the others follow. Some may wait for a shard that has no leader.
 pub(super) const HAND_OVERS_MAX: usize = 256;
 
@@ -92,6 +94,16 @@ pub(super) fn recorded_of(
 ) -> Result<Option<HandOverEntity>, QueryError> {
     let entity = reader.entity(VaultRef::SYSTEM, &hand_over_key(source))?;
     entity.map(|item| HandOverEntity::decode(&item.value)).transpose().map_err(damaged)
+}
+
+/// The number of vaults in a stalled hand-over from this shard, according to this node's replica of `_system`. `None` if
+/// there is no such hand-over. `now_ns` is Unix time.
+pub fn stalled_vaults(reader: &StateReader, source: ShardId, now_ns: u64) -> Option<usize> {
+    let entity = reader.entity(VaultRef::SYSTEM, &hand_over_key(source)).ok()??;
+    let (changed, _) = reader.block_header(VaultRef::SYSTEM, entity.version).ok()?;
+    let age = Duration::from_nanos(now_ns.saturating_sub(changed.timestamp_ns));
+    let record = HandOverEntity::decode(&entity.value).ok()?;
+    (age >= STALL_TIME).then_some(record.vaults.len())
 }
 
 /// The error of a record that does not decode.

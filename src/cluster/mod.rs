@@ -17,6 +17,7 @@ mod majority;
 pub mod planner;
 pub mod quorum_recovery;
 pub mod reconciler;
+pub mod redundancy;
 pub mod released_vaults;
 pub mod relocations;
 mod side_tasks;

@@ -11,8 +11,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ledger_router::LeaderHints;
-use ledger_shard::{ShardHandle, StateReader};
-use ledger_types::ShardId;
+use ledger_shard::{DiskRoom, ShardHandle, StateReader};
+use ledger_types::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -23,6 +23,7 @@ use crate::background::purge::PurgeBook;
 use crate::cluster::directory::DirectoryCache;
 use crate::cluster::planner::ClusterPlanner;
 use crate::cluster::planner::reporter::Reporter;
+use crate::cluster::redundancy::Redundancy;
 use crate::config::Config;
 use crate::error::Failure;
 use crate::lifecycle::readiness::Readiness;
@@ -45,6 +46,8 @@ pub const LIVENESS_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The check of the replicas that this node should have. A node that fails only this check still serves.
 pub const REPLICAS: &str = "replicas";
+/// The check of recent contact with a quorum of `_system`. A node that fails only this check still serves eventual reads.
+pub const QUORUM: &str = "quorum";
 
 /// The stage of a node's life.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
@@ -175,6 +178,32 @@ impl NodeContext {
     pub fn now_s(&self) -> u64 {
         self.shards.now().wall_s()
     }
+
+    /// True if this node has recent contact with a quorum of `_system`.
+    pub fn has_quorum(&self) -> bool {
+        self.readiness.has_quorum(self.shards.monotonic_ms())
+    }
+
+    /// The configured redundancy. `None` unless this node has a current replica of `_system`.
+    pub fn redundancy(&self) -> Option<Redundancy> {
+        Redundancy::read(&self.reader, &self.directory.copy).filter(|_| self.has_quorum())
+    }
+
+    /// Shards with fewer voters than configured; 0 if this node cannot tell.
+    pub fn under_replicated_shards(&self) -> usize {
+        self.redundancy().map_or(0, |wanted| wanted.under_replicated_shards(&self.directory.copy))
+    }
+
+    /// What the free space of this node's disk allows.
+    pub fn disk_room(&self) -> DiskRoom {
+        self.peers.disks().own().room
+    }
+
+    /// The leader of a shard that may be named to clients: the one that the local replica currently hears from.
+    /// [`NodeContext::leaders`] never expires and only picks the node to which a request is forwarded.
+    pub fn live_leader(&self, shard: ShardId) -> Option<NodeId> {
+        self.shards.leader(shard).and_then(|(_, _, leader)| leader)
+    }
 }
 
 /// One line of a probe's report.
@@ -212,7 +241,7 @@ impl NodeSlot {
     }
 
     /// Whether this node accepts requests and has everything it should have, so that the next node may be stopped or
-    /// replaced. Neither a shard without a leader nor a problem of another node makes it fail.
+    /// replaced. It needs a quorum of `_system`, but no leader of any data shard.
     pub fn readiness(&self) -> Vec<Check> {
         let joined = self.peek();
         let join_failure = match joined {
@@ -234,6 +263,8 @@ impl NodeSlot {
             let is_off = context.peers.clocks().is_off();
             add("clock", is_off.then(|| "the clock differs from those of most nodes".to_owned()));
             add(REPLICAS, context.readiness.failure());
+            let no_quorum = || "no recent contact with a quorum of shard 0".to_owned();
+            add(QUORUM, (!context.has_quorum()).then(no_quorum));
         }
         checks.extend(self.liveness());
         checks
@@ -269,15 +300,15 @@ impl NodeSlot {
     }
 }
 
-/// The cluster metadata must be reachable, or there must be a copy that can be served stale.
+/// The node must have a copy of the cluster metadata, and know whether the cluster is closed.
 fn directory_failure(context: &NodeContext) -> Option<String> {
-    let reachable = context.leaders.leader(ShardId::SYSTEM).is_some()
-        || context.shards.leader(ShardId::SYSTEM).is_some_and(|(_, _, leader)| leader.is_some());
-    let known = context.directory.copy.revision() > 0;
-    if !context.directory.copy.is_settled() {
+    let copy = &context.directory.copy;
+    if !copy.is_settled() {
         return Some("the cluster may have been closed while this node was away".to_owned());
     }
-    (!reachable && !known).then(|| "neither a leader of shard 0 nor a copy is known".to_owned())
+    let has_leader = context.live_leader(ShardId::SYSTEM).is_some();
+    (!has_leader && copy.revision() == 0)
+        .then(|| "neither a leader of shard 0 nor a copy is known".to_owned())
 }
 
 #[cfg(test)]

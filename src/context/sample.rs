@@ -4,6 +4,8 @@
 
 use std::path::Path;
 
+use ledger_shard::DiskRoom;
+
 use super::{NodeContext, NodeSlot};
 use crate::background::eligibility::Obstacle;
 use crate::cluster::feature_level::of_cluster;
@@ -176,6 +178,16 @@ impl NodeValues<'_> {
             "ledger_replicas_missing",
             "Replicas that this node should have and that are missing or far behind.",
             |node| node.readiness.replicas_missing() as f64,
+        );
+        self.gauge(
+            "ledger_shards_under_replicated",
+            "Shards with fewer voters than the replication factor; 0 without a current replica of `_system`.",
+            |node| node.under_replicated_shards() as f64,
+        );
+        self.gauge(
+            "ledger_disk_space_low",
+            "1 if this node's disk has no room for new data, else 0.",
+            |node| f64::from(node.disk_room() != DiskRoom::Ample),
         );
         self.gauge(
             "ledger_snapshot_fetches_running",

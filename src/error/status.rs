@@ -47,6 +47,7 @@ impl Failure {
             Failure::SystemNamespace => (Code::PermissionDenied, "SYSTEM_NAMESPACE"),
             Failure::NotLeader { leader: Some(_), .. } => (Code::Unavailable, "NOT_LEADER"),
             Failure::NotLeader { leader: None, .. } => (Code::Unavailable, "NO_LEADER"),
+            Failure::NoQuorum { .. } => (Code::Unavailable, "NO_QUORUM"),
             Failure::WrongShard { .. } => (Code::Unavailable, "WRONG_SHARD"),
             Failure::NotReady { .. } => (Code::Unavailable, "NOT_READY"),
             Failure::Draining => (Code::Unavailable, "DRAINING"),
@@ -204,7 +205,9 @@ impl Failure {
                 ("leader_node", leader.node.to_string()),
                 ("leader_address", leader.address.clone()),
             ],
-            Failure::NotLeader { shard, leader: None } | Failure::NoRoom { shard } => {
+            Failure::NotLeader { shard, leader: None }
+            | Failure::NoQuorum { shard }
+            | Failure::NoRoom { shard } => {
                 vec![("group", shard.to_string())]
             }
             Failure::WrongShard { owner_epoch: Some(epoch) } => {

@@ -1,16 +1,17 @@
 //! Whether this node has all replicas that it should have: while some are missing, the next node must not be stopped or
 //! replaced.
 //!
-//! Owns the regular check and its last result; [`ledger_router::readiness`] defines the criteria. Must never wait for
-//! another node, so that nodes that start together do not wait for each other.
+//! Owns the regular check and its last result; [`ledger_router::readiness`] defines the criteria. The same loop probes the
+//! quorum contact of `_system`, which stands for that of the node: no other shard is probed for readiness.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ledger_router::Directory;
 use ledger_router::readiness::{ReadinessReport, ReadinessView, ReplicaProgress, ReplicaWatch};
 use ledger_shard::{ReplicaStatus, ShardHandle};
-use ledger_types::NodeId;
+use ledger_types::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
@@ -28,9 +29,22 @@ const SHARDS_NAMED_MAX: usize = 8;
 pub struct Readiness {
     /// `None` before the first check.
     outcome: Mutex<Option<ReadinessReport>>,
+    /// The monotonic time at which the last contact with a quorum of `_system` expires.
+    quorum_expiry_ms: AtomicU64,
 }
 
 impl Readiness {
+    /// Records contact with a quorum of `_system` at the monotonic time `time_ms`, which counts for `validity`.
+    pub fn confirm_quorum(&self, time_ms: u64, validity: Duration) {
+        let validity_ms = u64::try_from(validity.as_millis()).unwrap_or(u64::MAX);
+        self.quorum_expiry_ms.fetch_max(time_ms.saturating_add(validity_ms), Ordering::Relaxed);
+    }
+
+    /// True if this node has recent contact with a quorum of `_system` at the monotonic time `now_ms`.
+    pub fn has_quorum(&self, now_ms: u64) -> bool {
+        now_ms < self.quorum_expiry_ms.load(Ordering::Relaxed)
+    }
+
     /// Why the next node must not be stopped or replaced yet; `None` if it may be.
     pub fn failure(&self) -> Option<String> {
         match &*self.outcome.lock() {
@@ -103,11 +117,21 @@ impl ReadinessCheck {
                 // The next check needs the replicas' progress up to then.
                 self.shards.refresh();
             }
-            let is_start = outcome.is_held && self.started.elapsed() < START_TIME;
+            let has_quorum = self.probe_quorum();
+            let is_start = (outcome.is_held || !has_quorum) && self.started.elapsed() < START_TIME;
             let pause = if is_start { POLL_INTERVAL_AT_START } else { POLL_INTERVAL };
             self.readiness.take(outcome);
             tokio::time::sleep(pause).await;
         }
+    }
+
+    /// Probes the local replica of `_system`, if there is one. True if the node has quorum contact.
+    fn probe_quorum(&self) -> bool {
+        if let Some(confirmed_ms) = self.shards.probe_quorum(ShardId::SYSTEM) {
+            let validity = Duration::from_millis(self.shards.contact_limits().lost_after_ms());
+            self.readiness.confirm_quorum(confirmed_ms, validity);
+        }
+        self.readiness.has_quorum(self.shards.monotonic_ms())
     }
 
     fn poll(&self, watch: &mut ReplicaWatch) -> ReadinessReport {

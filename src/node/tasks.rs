@@ -16,7 +16,6 @@ use crate::background::purge::Purger;
 use crate::cluster::bootstrap::{BootstrapSettings, keep_registered};
 use crate::cluster::directory::{LocalSource, follow, resolve_unknown_peers};
 use crate::cluster::planner::ClusterPlanner;
-use crate::cluster::planner::reporter::Reporter;
 use crate::cluster::reconciler::removed_replicas::RemovedReplicas;
 use crate::cluster::{
     ClusterAccess, bundle_link, feature_level, hand_over, quorum_recovery, released_vaults,
@@ -109,7 +108,11 @@ pub(super) fn run_services(
             vault_repair::run(signing, rebuild_after)
         }),
         run("planner", context.planner.clone(), ClusterPlanner::run),
-        run("reports", context.reporter.clone(), Reporter::run),
+        run(
+            "reports",
+            (context.reporter.clone(), context.readiness.clone()),
+            |(reporter, ready)| reporter.run(ready),
+        ),
         run("readiness", Arc::new(readiness), ReadinessCheck::run),
         run("expiry", context.expiry.clone(), Expiry::run),
         run("eligibility", context.eligibility.clone(), Eligibility::run),

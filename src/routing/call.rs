@@ -206,9 +206,7 @@ impl Call {
     /// Adds the shard's leader to an answer.
     pub(crate) fn answer<A>(&self, shard: ShardId, body: A) -> Response<A> {
         let mut response = Response::new(body);
-        let leader = self.context.shards.leader(shard).and_then(|(_, _, leader)| leader);
-        let leader = leader.or_else(|| self.context.leaders.leader(shard));
-        let address = leader.and_then(|node| self.address(node));
+        let address = self.context.live_leader(shard).and_then(|node| self.address(node));
         let metadata = response.metadata_mut();
         if let Some(address) = address.and_then(|text| AsciiMetadataValue::try_from(text).ok()) {
             metadata.insert(LEADER, address);

@@ -13,7 +13,7 @@ use ledger_shard::{Refusal, Role};
 use ledger_types::limits::{ANSWER_BYTES_DEFAULT, PAGE_BYTES_MAX};
 use ledger_types::{OwnerEpoch, ShardId};
 use prost::Message;
-use tokio_stream::Stream;
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::{AsciiMetadataValue, KeyAndValueRef, MetadataMap};
@@ -122,7 +122,7 @@ impl Call {
     fn remote_failure(&self, shard: ShardId, leader: Target, status: Status) -> Failure {
         let info = status.get_details_error_info().filter(|info| info.domain == ERROR_DOMAIN);
         match info.as_ref().map(|info| info.reason.as_str()) {
-            Some("NOT_LEADER" | "NO_LEADER" | "NOT_READY" | "DRAINING") => {
+            Some("NOT_LEADER" | "NO_LEADER" | "NO_QUORUM" | "NOT_READY" | "DRAINING") => {
                 self.context.leaders.suspect(shard, leader.node);
                 // The leader according to the other node, if it reported one.
                 let leader = info.as_ref().and_then(|info| reported_leader(&info.metadata));
@@ -140,7 +140,7 @@ impl Call {
             None if was_never_sent(&status) => {
                 self.context.leaders.suspect(shard, leader.node);
                 // Not reachable from here, but perhaps from the client.
-                Failure::NotLeader { shard, leader: Some(leader) }
+                self.not_leader(shard, Some(leader))
             }
             None if status.code() == Code::Unimplemented => Failure::Forwarded(status),
             None => Failure::OutcomeUnknown,
@@ -195,9 +195,15 @@ impl Call {
             RouteError::NoReplica { shard } => Failure::NotLeader { shard, leader: None },
             RouteError::NotLeader { shard, leader } => {
                 self.learn_here(shard);
-                Failure::NotLeader { shard, leader }
+                self.not_leader(shard, leader)
             }
         }
+    }
+
+    /// The refusal of a request for another leader. It names the node from the routing table only if that is live.
+    fn not_leader(&self, shard: ShardId, routed: Option<Target>) -> Failure {
+        let leader = routed.filter(|target| Some(target.node) == self.context.live_leader(shard));
+        Failure::NotLeader { shard, leader }
     }
 
     /// Updates the leader hints from this node's own replica, which learns of changes a little earlier. A hibernated
@@ -233,6 +239,17 @@ impl Call {
             Refusal::OutcomeUnknown => Failure::OutcomeUnknown,
         }
     }
+}
+
+/// The answers of a forwarded read. A broken connection to the other node ends them with a retryable error, whatever
+/// code the transport gives it.
+pub(crate) fn relayed<A>(answers: Streaming<A>) -> impl Stream<Item = Result<A, Status>> {
+    answers.map(|answer| {
+        answer.map_err(|status| match status.get_details_error_info() {
+            Some(_) => status,
+            None => Failure::not_ready("it lost the node that serves the stream").into(),
+        })
+    })
 }
 
 /// Number of shards with a local replica but no known leader. Hibernated replicas are not looking for one.

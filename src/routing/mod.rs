@@ -14,6 +14,6 @@ pub(crate) use call::{
     parse_timeout, query_failure,
 };
 pub use call::{FORWARDED, LEADER, SHARD};
-pub(crate) use forward::leaderless_shards;
+pub(crate) use forward::{leaderless_shards, relayed};
 pub(crate) use permit::{forwarder, member};
 pub(crate) use read::{Freshness, ReadPlace, ReadTarget};

@@ -5,5 +5,6 @@
 pub mod block_feed;
 pub mod leadership;
 mod requests;
+pub mod vault_contact;
 
 pub use requests::{persist, propose_own, propose_to_vault, read_index};

@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use super::clocks::{led, wait_leading};
 use super::harness::*;
+use super::operators::Operator;
 use super::points::Points;
 
 /// Size of a disk that is filled by writes, in MiB.
@@ -120,6 +121,11 @@ async fn equal_disks_that_fill_up_together_stop_new_data_and_nothing_else() {
     let written_bytes = written * VALUE_BYTES;
     assert!(written_bytes > 10 << 20, "only {written_bytes} bytes went in");
 
+    let operator = Operator::of(&cluster);
+    operator.eventually_says("ledger-admin cluster-status", 11, "disk space is low on nodes").await;
+    let line = "ledger-admin vault-status --namespace full --vault 1";
+    operator.eventually_says(line, 11, "TAKES NO WRITES: disk space is low").await;
+
     // Everything except new data continues: reads, deletions, elections, restarts.
     cluster.assert_ready().await;
     assert_eq!(node.read(vault, "key-3").await.unwrap(), Some(value(3)));
@@ -164,7 +170,10 @@ async fn a_disk_without_a_free_byte_costs_its_node_the_lead_and_not_its_life() {
     assert!(cluster.servers[victim].process_id().is_some(), "the node runs");
     cluster.servers[victim].kill();
     disks[victim].fill();
-    cluster.resume(victim).await;
+    cluster.servers[victim].resume().unwrap();
+    // It may not be ready: its replica of `_system` falls behind with the next entry.
+    let full = format!("the disk is full on node {victim}");
+    Operator::of(&cluster).eventually_says("ledger-admin cluster-status", 10, &full).await;
 
     disks[victim].clear();
     eventually("the node has what it missed", async || {

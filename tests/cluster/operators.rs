@@ -49,6 +49,12 @@ impl Operator {
         assert_eq!(found, code, "{line}: {said}{complaint}");
         said
     }
+
+    /// Repeats a command until it ends with this code and prints this text.
+    pub(super) async fn eventually_says(&self, line: &str, code: i32, text: &str) {
+        let run = async || tokio::task::block_in_place(|| self.runs(line));
+        until(line, run, |(found, said, _)| *found == code && said.contains(text)).await;
+    }
 }
 
 /// The row of a table that begins with this word.

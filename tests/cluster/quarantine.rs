@@ -81,7 +81,10 @@ async fn a_replica_with_another_history_is_put_in_quarantine() {
     assert!(alarms >= 1.0, "it raised an alarm");
 
     let line = format!("ledger-admin vault-status -n forged -v {}", vault.vault.0);
-    let said = Operator::of(&cluster).says(&line, 10);
+    let operator = Operator::of(&cluster);
+    let quarantined = format!("shard 1: vaults are in quarantine on node {victim}");
+    operator.eventually_says("ledger-admin cluster-status", 10, &quarantined).await;
+    let said = operator.says(&line, 10);
     assert!(said.contains(&format!("DIVERGED on node {victim} since block ")), "{said}");
     let healthy =
         format!("; nodes {} and {} agree and serve", rest[0].min(rest[1]), rest[0].max(rest[1]));

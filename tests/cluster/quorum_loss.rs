@@ -16,6 +16,7 @@ use ledger_types::ShardId;
 use super::command_line::Tool;
 use super::elastic_nodes::wait_three_voters;
 use super::harness::*;
+use super::operators::Operator;
 use super::points::Points;
 use super::recovery_crashes::POINTS;
 use super::returning::propose_as;
@@ -106,6 +107,9 @@ async fn a_cluster_that_lost_most_nodes_goes_on_with_the_last_one() {
     cluster.node(1).put_in_time(vaults[0], "lost", b"1").await;
     cluster.kill_all();
     resume_alone(&mut cluster, 0).await;
+    let operator = Operator::of(&cluster);
+    let export = format!("ledger-admin export {} --at-height 1 -", place(vaults[0]));
+    assert!(operator.says(&export, 0).contains("kept"), "an export at a height needs no leader");
 
     let plan = tool.json("recover-quorum --lost 1,2");
     let shards = plan["shards"].as_array().unwrap();
@@ -126,6 +130,8 @@ async fn a_cluster_that_lost_most_nodes_goes_on_with_the_last_one() {
         node.put_in_time(*vault, "after", b"2").await;
     }
     assert_eq!(node.read(vaults[0], "lost").await.unwrap(), None);
+    operator.eventually_says("ledger-admin cluster-status", 10, "4 shards: 1 of 3 replicas").await;
+    assert_eq!(cluster.metric(0, "ledger_shards_under_replicated").await, 4.0);
     // Whoever trusted the lost majority needs a new trust file.
     tool.fails(&format!("get {} --key kept", place(vaults[0])), 2);
     fs::remove_dir_all(tool.folder.join("state")).unwrap();

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
+use crate::health::node_state;
 use crate::survey::NodeAnswer;
 use crate::{names, output, stdio, survey};
 
@@ -79,10 +80,6 @@ fn show_by_shard(columns: &[&str], mut rows: Vec<(u64, Vec<String>)>) {
     output::rows(output::Format::Table, columns, rows, &Value::Null);
 }
 
-fn state_name(node: &v1::NodeSummary) -> String {
-    names::of_wire(node.state().as_str_name(), "NODE_STATE_")
-}
-
 fn role_name(shard: &v1::GroupStatus) -> String {
     names::of_wire(shard.role().as_str_name(), "REPLICA_ROLE_")
 }
@@ -101,7 +98,7 @@ fn node_row(NodeAnswer { address, status: answer }: &NodeAnswer) -> Vec<String> 
         node.node_id.to_string(),
         node.name.clone(),
         address.clone(),
-        state_name(&node),
+        node_state(&node),
         node.leaders_count.to_string(),
         node.groups_count.to_string(),
         node.version.clone(),
@@ -131,7 +128,7 @@ pub(super) fn answer_json(NodeAnswer { address, status: answer }: &NodeAnswer) -
         "reachable": true,
         "node": node.node_id,
         "name": node.name,
-        "state": state_name(&node),
+        "state": node_state(&node),
         "store": node.store_id,
         "cluster": node.cluster_id,
         "domain": node.cluster_domain,

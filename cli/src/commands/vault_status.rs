@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::cluster_status::exit_with;
 use crate::args::{GlobalOptions, VaultChoice};
 use crate::failure::Failure;
-use crate::health::{ClusterHealth, NodeHealth, Severity, ShardHealth, joined};
+use crate::health::{ClusterHealth, NodeHealth, Outage, Severity, ShardHealth, joined};
 use crate::names::NamespaceChoice;
 use crate::output::Format;
 use crate::{names, output, session, stdio, survey};
@@ -55,7 +55,7 @@ pub(crate) async fn run(choice: &VaultChoice, global: &GlobalOptions) -> Result<
         })
         .collect();
     let title = format!("{}/{} on shard {}", choice.namespace, choice.vault, shard.number);
-    let (severity, sentence) = assess(shard, &replicas);
+    let (severity, sentence) = assess(shard, &replicas, closed_reason(&said));
     let json = json!({
         "vault": vault.to_string(),
         "shard": shard.number,
@@ -152,8 +152,19 @@ fn replica(answer: &Result<v1::HealthCheckResponse, ClientError>) -> Replica {
     }
 }
 
+/// Why the vault itself accepts no writes, if every replica that answered says so. A single one may lag behind.
+fn closed_reason(said: &[(String, Result<v1::HealthCheckResponse, ClientError>)]) -> Option<&str> {
+    let details = said.iter().filter_map(|(_, answer)| Some(&answer.as_ref().ok()?.details));
+    let reasons = details.filter(|one| one.contains_key("height")).map(|one| one.get("closed"));
+    reasons.reduce(Option::and)?.map(String::as_str)
+}
+
 /// One sentence about the vault, and how bad it is.
-fn assess(shard: &ShardHealth, replicas: &[(&str, Replica)]) -> (Severity, String) {
+fn assess(
+    shard: &ShardHealth,
+    replicas: &[(&str, Replica)],
+    closed: Option<&str>,
+) -> (Severity, String) {
     let named = |wanted: fn(&Replica) -> bool| -> Vec<&str> {
         replicas.iter().filter(|(_, one)| wanted(one)).map(|(node, _)| *node).collect()
     };
@@ -169,9 +180,9 @@ fn assess(shard: &ShardHealth, replicas: &[(&str, Replica)]) -> (Severity, Strin
         _ => None,
     });
     let diverged: Vec<String> = diverged.collect();
-    if !shard.has_majority {
-        let advice = shard.problem.clone().unwrap_or_default();
-        return (Severity::NoMajority, format!("TAKES NO WRITES: {advice}; {agree}"));
+    let outage = shard.problem.as_deref().filter(|_| shard.outage == Some(Outage::Shard));
+    if let Some(reason) = outage.or(closed) {
+        return (Severity::NoWrites, format!("TAKES NO WRITES: {reason}; {agree}"));
     }
     if !diverged.is_empty() {
         return (Severity::Degraded, format!("DIVERGED on {}; {agree}", joined(&diverged, "and")));
@@ -183,8 +194,10 @@ fn assess(shard: &ShardHealth, replicas: &[(&str, Replica)]) -> (Severity, Strin
             format!("DIFFERS between nodes {one} and {other} at one block"),
         );
     }
-    match unknown[..] {
-        [] => (Severity::Fine, format!("OK, {agree}")),
+    // An outage of other vaults does not concern this one.
+    match (&unknown[..], shard.problem.as_ref().filter(|_| shard.outage.is_none())) {
+        ([], None) => (Severity::Fine, format!("OK, {agree}")),
+        ([], Some(problem)) => (Severity::Degraded, format!("DEGRADED: {problem}; {agree}")),
         _ => (Severity::Degraded, format!("DEGRADED: not on {}; {agree}", joined(&unknown, "and"))),
     }
 }
@@ -237,8 +250,9 @@ mod tests {
 
     fn said(has_majority: bool, replicas: &[(&str, Replica)]) -> (u8, String) {
         let problem = (!has_majority).then(|| "start node 3 or 4".to_owned());
-        let shard = ShardHealth { has_majority, problem, ..ShardHealth::default() };
-        let (severity, sentence) = assess(&shard, replicas);
+        let outage = (!has_majority).then_some(Outage::Shard);
+        let shard = ShardHealth { has_majority, problem, outage, ..ShardHealth::default() };
+        let (severity, sentence) = assess(&shard, replicas, None);
         (severity as u8, sentence)
     }
 

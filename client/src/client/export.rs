@@ -123,13 +123,12 @@ impl Export {
             cursor,
             consistency: wire_consistency(self.options.consistency),
         };
-        let consistency = match self.options.cursor {
-            // Its height was already reached, so any node may have it.
-            Some(_) => Consistency::Eventual,
-            None => self.options.consistency,
-        };
+        // Any replica that has a given height can serve it.
+        let is_at_height = self.options.cursor.is_some() || self.options.at_height.is_some();
+        let consistency =
+            if is_at_height { Consistency::Eventual } else { self.options.consistency };
         let route = Route::of_read(self.vault, consistency);
-        self.transport.open_stream(method::EXPORT_BULK, route, &request).await
+        Ok(self.transport.open_stream(method::EXPORT_BULK, route, &request).await?.into_inner())
     }
 
     /// Checks and converts a chunk. Errors: its height differs from that of the chunks before.

@@ -112,5 +112,6 @@ async fn open(
 ) -> Result<Streaming<v1::BlockAnnouncement>, ClientError> {
     let (namespace_id, vault_id) = wire_vault(vault)?;
     let request = v1::WatchBlocksRequest { namespace_id, vault_id, start_height };
-    transport.open_stream(method::WATCH_BLOCKS, Route::Any(Some(vault)), &request).await
+    let route = Route::Any(Some(vault));
+    Ok(transport.open_stream(method::WATCH_BLOCKS, route, &request).await?.into_inner())
 }

@@ -14,6 +14,9 @@ use crate::transport::leaders::Route;
 use crate::transport::reconnecting_stream::ReconnectingStream;
 use crate::wire::{digest, wire_vault};
 
+/// Response header with the first height that a watch reports.
+const START_HEIGHT: &str = "ledger-start-height";
+
 /// Options of a watch of changes.
 #[derive(Clone, Debug, Default)]
 pub struct ChangeOptions {
@@ -76,8 +79,8 @@ impl Client {
 }
 
 impl ChangeWatch {
-    /// The block at which another watch would have to start in order to continue; `None` until the first notice of a
-    /// watch that began at the tip.
+    /// The block at which another watch would have to start in order to continue; `None` until a watch that begins
+    /// at the tip has opened its first stream.
     pub fn next_height(&self) -> Option<u64> {
         self.place.next_height
     }
@@ -87,7 +90,8 @@ impl ChangeWatch {
     /// deadline. After an error the watch can be used again and continues at the same block.
     pub async fn next(&mut self) -> Result<ChangeNotice, ClientError> {
         loop {
-            let open = open(&self.transport, self.vault, &self.options, self.place.next_height);
+            let open =
+                open(&self.transport, self.vault, &self.options, &mut self.place.next_height);
             let message = self.stream.message(open).await;
             let Ok(Some(answer)) = message else {
                 // The rest of an incomplete block will not arrive; the next stream reports the block from the start.
@@ -108,22 +112,28 @@ impl ChangeWatch {
     }
 }
 
+/// Opens a stream at `start_height`. If that is unknown, sets it to where the node starts: a stream that ends before its
+/// first message must not be reopened at a later tip.
 async fn open(
     transport: &Transport,
     vault: VaultRef,
     options: &ChangeOptions,
-    start_height: Option<u64>,
+    start_height: &mut Option<u64>,
 ) -> Result<Streaming<v1::WatchChangesResponse>, ClientError> {
     let (namespace_id, vault_id) = wire_vault(vault)?;
     let request = v1::WatchChangesRequest {
         namespace_id,
         vault_id,
-        start_height,
+        start_height: *start_height,
         filters: options.filters.clone(),
         include_values: options.include_values,
         heartbeat_ms: options.heartbeat_ms,
     };
-    transport.open_stream(method::WATCH_CHANGES, Route::Any(Some(vault)), &request).await
+    let route = Route::Any(Some(vault));
+    let response = transport.open_stream(method::WATCH_CHANGES, route, &request).await?;
+    let header = response.metadata().get(START_HEIGHT);
+    *start_height = start_height.or_else(|| header?.to_str().ok()?.parse().ok());
+    Ok(response.into_inner())
 }
 
 impl WatchPosition {

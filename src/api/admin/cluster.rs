@@ -150,14 +150,7 @@ impl Api {
 
 /// Term and leader of `_system`, as far as this node knows.
 fn system_leader(context: &NodeContext) -> (u64, Option<NodeId>) {
-    match context.shards.leader(ShardId::SYSTEM) {
-        Some((_, term, Some(leader))) => (term, Some(leader)),
-        Some((_, term, None)) => (term, context.leaders.leader(ShardId::SYSTEM)),
-        None => match context.leaders.get(ShardId::SYSTEM) {
-            Some(hint) => (hint.term, hint.leader),
-            None => (0, None),
-        },
-    }
+    context.shards.leader(ShardId::SYSTEM).map_or((0, None), |(_, term, leader)| (term, leader))
 }
 
 /// Whether a node is a voter of `_system`. All other nodes follow it without a vote.

@@ -1,6 +1,6 @@
 //! Both health services: the standard one and the published one.
 //!
-//! Owns the service names and what each means. Must never send a request to another node.
+//! Owns the service names and what each means. Must never forward a request to another node.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use ledger_proto::convert::ids;
 use ledger_proto::v1;
-use ledger_types::VaultRef;
+use ledger_shard::{DiskRoom, VaultRow, VaultStatus};
 use ledger_types::access::{AccessScope, Permission};
+use ledger_types::{ShardId, VaultRef};
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,22 +21,30 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::vaults;
 use crate::api::service::Api;
-use crate::context::{NodeContext, REPLICAS};
+use crate::context::{Check, NodeContext, QUORUM, REPLICAS};
 use crate::error::Failure;
 use crate::listener::places::ClientAddress;
-use crate::routing::leaderless_shards;
 use crate::routing::permit::Permit;
+use crate::routing::{leaderless_shards, query_failure};
+use crate::shards::vault_contact::VaultContact;
 
 /// How often a watched status is polled.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the check of a vault waits for quorum contact. `vault-status` waits a second for the answer.
+const CONTACT_WAIT_MAX: Duration = Duration::from_millis(500);
+const NO_QUORUM: &str = "this node cannot confirm with a quorum that it is current";
+const DISK_SPACE_LOW: &str = "disk space is low on this node";
 const DIVERGED: &str = "the vault's history here is not the one that a majority signed";
 
 impl Api {
-    /// The standard status of a name; `None` if there is no such name. The empty name and the ledger's own service mean
-    /// readiness, so that load balancers avoid a node that cannot serve.
+    /// The standard status of a name; `None` if there is no such name. `readiness` and the ledger's own service mean
+    /// readiness, so that load balancers avoid a node that cannot serve. The empty name leaves out the quorum check: the
+    /// operators' guide uses it as a liveness probe, and restarting every node does not end a partition.
     fn serving_status(&self, service: &str) -> Option<ServingStatus> {
+        let passes = |check: &Check| check.failure.is_none() || check.name == QUORUM;
         let serves = match service {
-            "" | "ledger.v1.Ledger" => self.slot.is_ready(),
+            "" => self.slot.readiness().iter().all(passes),
+            "readiness" | "ledger.v1.Ledger" => self.slot.is_ready(),
             "liveness" => self.slot.is_live(),
             _ => return None,
         };
@@ -108,7 +117,7 @@ impl v1::health_service_server::HealthService for Api {
                 let scope = AccessScope::Vault(vault);
                 permit.with(Permission::AnyRoleInScope).check(self.slot.get()?, scope)?;
             }
-            return Ok(Response::new(self.vault_health(vault)?));
+            return Ok(Response::new(self.vault_health(vault).await?));
         }
         let mut details = HashMap::new();
         let checks = self.slot.readiness();
@@ -120,16 +129,14 @@ impl v1::health_service_server::HealthService for Api {
             checks.iter().filter(|check| check.failure.is_some()).map(|check| check.name).collect();
         let leaderless = self.slot.peek().map_or(0, |context| leaderless_shards(context));
         details.insert("groups-without-leader".to_owned(), leaderless.to_string());
-        let (status, message) = match (failed.as_slice(), leaderless) {
+        let warnings = self.slot.peek().map(|context| warnings(context, leaderless));
+        let (status, message) = match (failed.as_slice(), warnings.unwrap_or_default()) {
             ([REPLICAS], _) => {
                 let message = "replicas are missing here or far behind".to_owned();
                 (v1::HealthStatus::Degraded, message)
             }
-            ([], 0) => (v1::HealthStatus::Healthy, "ok".to_owned()),
-            ([], count) => {
-                let message = format!("{count} shards have no known leader");
-                (v1::HealthStatus::Degraded, message)
-            }
+            ([], warnings) if warnings.is_empty() => (v1::HealthStatus::Healthy, "ok".to_owned()),
+            ([], warnings) => (v1::HealthStatus::Degraded, warnings.join(", ")),
             (failed, _) => (v1::HealthStatus::Unavailable, failed.join(", ")),
         };
         let status = status.into();
@@ -137,41 +144,82 @@ impl v1::health_service_server::HealthService for Api {
     }
 }
 
+/// What an operator should look at on a node that is ready.
+fn warnings(context: &NodeContext, leaderless: usize) -> Vec<String> {
+    let damaged = context.shards.statuses().iter().filter(|status| status.is_damaged).count();
+    let counts = [
+        (leaderless as u64, "shards have no known leader"),
+        (context.under_replicated_shards() as u64, "shards are under-replicated"),
+        (damaged as u64, "replicas are damaged"),
+        (context.signing.quarantine.count(), "vaults are in quarantine"),
+    ];
+    let found = counts.iter().filter(|(count, _)| *count > 0);
+    let disk = (context.disk_room() != DiskRoom::Ample).then(|| DISK_SPACE_LOW.to_owned());
+    found.map(|(count, what)| format!("{count} {what}")).chain(disk).collect()
+}
+
 impl Api {
     /// The health of one vault as this node sees it.
-    fn vault_health(&self, vault: VaultRef) -> Result<v1::HealthCheckResponse, Failure> {
+    async fn vault_health(&self, vault: VaultRef) -> Result<v1::HealthCheckResponse, Failure> {
         let context = self.slot.get()?;
         let shard = vaults::known_shard(context, vault)?;
-        let mut details = HashMap::new();
-        details.insert("group".to_owned(), shard.to_string());
-        if context.shards.leader(shard).is_some() {
+        let mut details = HashMap::from([("group".to_owned(), shard.to_string())]);
+        let has_replica = context.shards.leader(shard).is_some();
+        let (status, message) = if let Some(size) = context.signing.quarantine.differs_at(vault) {
+            details.insert("diverged_at_block".to_owned(), size.saturating_sub(1).to_string());
+            (v1::HealthStatus::Unavailable, DIVERGED)
+        } else if has_replica {
+            replica_health(context, vault, shard).await
+        } else if context.has_quorum() {
+            (v1::HealthStatus::Healthy, "this node has no replica of the vault's shard")
+        } else {
+            (v1::HealthStatus::Unavailable, NO_QUORUM)
+        };
+        if has_replica {
             details.extend(replica_details(context, vault));
         }
-        if let Some(size) = context.signing.quarantine.differs_at(vault) {
-            let (status, message) = (v1::HealthStatus::Unavailable.into(), DIVERGED.to_owned());
-            details.insert("diverged_at_block".to_owned(), size.saturating_sub(1).to_string());
-            return Ok(v1::HealthCheckResponse { status, message, details });
-        }
-        let (status, message) = match context.shards.leader(shard) {
-            Some((_, _, Some(leader))) => {
-                details.insert("leader_node".to_owned(), leader.to_string());
-                (v1::HealthStatus::Healthy, "ok")
-            }
-            Some((_, _, None)) => {
-                (v1::HealthStatus::Degraded, "no leader of the vault's shard is known")
-            }
-            None => (v1::HealthStatus::Healthy, "this node has no replica of the vault's shard"),
-        };
-        let status = status.into();
-        Ok(v1::HealthCheckResponse { status, message: message.to_owned(), details })
+        details.extend(
+            context.live_leader(shard).map(|node| ("leader_node".to_owned(), node.to_string())),
+        );
+        Ok(v1::HealthCheckResponse { status: status.into(), message: message.to_owned(), details })
     }
 }
 
-/// Height and state root of a vault on this node; nothing if it cannot be read.
+/// The health of the local replica of a vault that is not in quarantine.
+async fn replica_health(
+    context: &NodeContext,
+    vault: VaultRef,
+    shard: ShardId,
+) -> (v1::HealthStatus, &'static str) {
+    let read_row = || context.reader.tip(vault).map_err(query_failure);
+    let mut contact = VaultContact::new(&context.shards, shard);
+    let is_fresh = contact.wait_fresh(CONTACT_WAIT_MAX, read_row).await.is_ok();
+    match read_row().ok().as_ref().and_then(closed_reason) {
+        Some(reason) => (v1::HealthStatus::Unavailable, reason),
+        None if !is_fresh => (v1::HealthStatus::Degraded, NO_QUORUM),
+        None if context.disk_room() != DiskRoom::Ample => {
+            (v1::HealthStatus::Degraded, DISK_SPACE_LOW)
+        }
+        None => (v1::HealthStatus::Healthy, "ok"),
+    }
+}
+
+/// Why a vault accepts no writes, whatever the state of its shard.
+fn closed_reason(row: &VaultRow) -> Option<&'static str> {
+    match row.status {
+        VaultStatus::Restoring => Some("the vault is being restored"),
+        VaultStatus::Recovering => Some("the vault is closed until the quorum recovery ends"),
+        _ => row.is_released.then_some("the vault is frozen by a move"),
+    }
+}
+
+/// Height and state root of a vault on this node, and why it is closed if it is; nothing if it cannot be read.
 fn replica_details(context: &NodeContext, vault: VaultRef) -> Vec<(String, String)> {
     let Ok(row) = context.reader.tip(vault) else { return Vec::new() };
-    vec![
+    let mut details = vec![
         ("height".to_owned(), row.height.to_string()),
         ("state_root".to_owned(), row.state_root.to_string()),
-    ]
+    ];
+    details.extend(closed_reason(&row).map(|reason| ("closed".to_owned(), reason.to_owned())));
+    details
 }

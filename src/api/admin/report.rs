@@ -3,7 +3,7 @@
 //! Owns what is reported: `_system` first, then the other shards in pages. Must never depend on another node, so that a
 //! node in trouble can still answer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use std::time::Duration;
 use ledger_proof::system_entity::{ReplicaRole as EntityRole, ShardEntity, ShardReplica};
 use ledger_proto::convert::reads;
 use ledger_proto::v1;
-use ledger_shard::{ConfState, MemberProgress, ReplicaStatus, Role, SnapshotPhase};
+use ledger_router::readiness::ReplicaProgress;
+use ledger_shard::{ConfState, DiskRoom, MemberProgress, ReplicaStatus, Role, SnapshotPhase};
 use ledger_types::{ClusterId, NodeId, ShardId};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -20,6 +21,7 @@ use tonic::{Request, Response};
 use crate::api::reads::page_token::{PageCursor, PageTokens, Query};
 use crate::api::service::Api;
 use crate::cluster::feature_level::of_cluster;
+use crate::cluster::hand_over::stalled_vaults;
 use crate::context::{NodeContext, Stage};
 use crate::error::Failure;
 use crate::limits::latest::Latest;
@@ -61,9 +63,10 @@ impl Api {
         let system = statuses.iter().find(|status| status.shard == ShardId::SYSTEM);
         let left = statuses.iter().filter(|status| status.shard > after);
         let left: Vec<&Arc<ReplicaStatus>> = left.collect();
+        let diverged = diverged_vaults(context);
         let page = left.iter().take(items_max);
         let mut shards: Vec<v1::GroupStatus> =
-            page.map(|status| wire_shard(context, status)).collect();
+            page.map(|status| wire_shard(context, status, &diverged)).collect();
         shards.truncate(fitting_items(&shards, page_bytes));
         let next_page_token = match shards.last() {
             Some(last) if shards.len() < left.len() => {
@@ -74,7 +77,7 @@ impl Api {
         };
         Ok(Response::new(v1::GetStatusResponse {
             node,
-            system: system.map(|status| wire_shard(context, status)),
+            system: system.map(|status| wire_shard(context, status, &diverged)),
             groups: shards,
             next_page_token,
             nodes: known_nodes(context, &self.reached).await,
@@ -86,7 +89,10 @@ impl Api {
         let state = match self.slot.stage() {
             Stage::Starting => v1::NodeState::Starting,
             Stage::Bootstrapping => v1::NodeState::Bootstrapping,
-            Stage::Ready => v1::NodeState::Ready,
+            Stage::Ready if self.slot.peek().is_some_and(|node| node.has_quorum()) => {
+                v1::NodeState::Ready
+            }
+            Stage::Ready => v1::NodeState::NoQuorum,
             Stage::Draining => v1::NodeState::Draining,
             Stage::Stopping => v1::NodeState::Stopping,
         };
@@ -122,6 +128,11 @@ impl Api {
         let disk = context.disk.space();
         summary.disk_size_bytes = disk.total_bytes;
         summary.disk_free_bytes = disk.free_bytes;
+        summary.set_disk_level(match context.disk_room() {
+            DiskRoom::Ample => v1::DiskLevel::Ample,
+            DiskRoom::Low => v1::DiskLevel::Low,
+            DiskRoom::Full => v1::DiskLevel::Full,
+        });
         summary.diverged_vaults = context.signing.quarantine.count();
         summary
     }
@@ -132,18 +143,47 @@ fn placements(context: &NodeContext) -> Vec<v1::ShardPlacement> {
     let nodes = |shard: &ShardEntity, votes: fn(&ShardReplica) -> bool| {
         shard.replicas.iter().filter(|one| votes(one)).map(|one| one.node.0).collect()
     };
-    let shards = context.directory.copy.shards();
-    let placed = shards.iter().map(|shard| v1::ShardPlacement {
-        shard: shard.id.0,
-        epoch: shard.epoch,
-        voters: nodes(shard, |replica| replica.in_new_set),
-        voters_outgoing: nodes(shard, |replica| replica.in_old_set),
-        vaults_count: context.directory.vault_count(shard.id),
+    let (directory, redundancy) = (&context.directory.copy, context.redundancy());
+    let recoveries = directory.recoveries();
+    let shards = directory.shards();
+    let placed = shards.iter().map(|shard| {
+        let mut placement = v1::ShardPlacement {
+            shard: shard.id.0,
+            epoch: shard.epoch,
+            voters: nodes(shard, |replica| replica.in_new_set),
+            voters_outgoing: nodes(shard, |replica| replica.in_old_set),
+            vaults_count: context.directory.vault_count(shard.id),
+            ..v1::ShardPlacement::default()
+        };
+        if let Some(redundancy) = redundancy {
+            placement.voters_wanted = redundancy.voters_wanted(shard.id) as u64;
+            placement.is_recovering = recoveries.iter().any(|recovery| recovery.shard == shard.id);
+            let stalled =
+                |_| stalled_vaults(&context.reader, shard.id, context.shards.now().wall_ns);
+            placement.stalled_vaults =
+                directory.hand_over(shard.id).and_then(stalled).unwrap_or(0) as u64;
+        }
+        placement
     });
     placed.collect()
 }
 
-fn wire_shard(context: &NodeContext, status: &ReplicaStatus) -> v1::GroupStatus {
+/// The number of vaults in quarantine here, by shard.
+fn diverged_vaults(context: &NodeContext) -> BTreeMap<ShardId, u64> {
+    let mut counts = BTreeMap::new();
+    for (vault, _) in context.signing.quarantine.vaults() {
+        if let Ok(row) = context.reader.tip(vault) {
+            *counts.entry(row.owner).or_default() += 1;
+        }
+    }
+    counts
+}
+
+fn wire_shard(
+    context: &NodeContext,
+    status: &ReplicaStatus,
+    diverged: &BTreeMap<ShardId, u64>,
+) -> v1::GroupStatus {
     let is_voter = status.voters.contains(&status.replica_id.0);
     let role = match status.role {
         Role::Leader => v1::ReplicaRole::Leader,
@@ -178,6 +218,13 @@ fn wire_shard(context: &NodeContext, status: &ReplicaStatus) -> v1::GroupStatus 
         configuration: Some(wire_configuration(&status.conf_state)),
         members: status.members.iter().map(|one| wire_member(one, status.last_index)).collect(),
         damage: context.shards.damage(status.shard).unwrap_or_default(),
+        is_stopped: context.shards.is_apply_stopped(status.shard),
+        is_leaderless: status.leaderless_ms >= context.shards.contact_limits().grace_ms(),
+        is_lagging: matches!(
+            ReplicaProgress::of(status.needs_snapshot, status.behind),
+            ReplicaProgress::Behind | ReplicaProgress::NeedsSnapshot
+        ),
+        diverged_vaults: diverged.get(&status.shard).copied().unwrap_or(0),
     }
 }
 

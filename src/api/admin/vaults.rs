@@ -306,8 +306,7 @@ fn wire_vault(
         Some(VaultStatus::Restoring | VaultStatus::Recovering) => v1::VaultStatus::Restoring,
         Some(VaultStatus::Deleted | VaultStatus::Purged) => v1::VaultStatus::Deleted,
     };
-    let leader = context.shards.leader(shard).and_then(|(_, _, leader)| leader);
-    let leader = leader.or_else(|| context.leaders.leader(shard));
+    let leader = context.live_leader(shard);
     v1::GetVaultResponse {
         namespace_id: Some(vault.namespace.into()),
         vault_id: Some(vault.vault.into()),

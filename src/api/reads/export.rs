@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use ledger_proto::convert::ids;
 use ledger_proto::convert::reads::consistency;
+use ledger_proto::convert::{Consistency, ids};
 use ledger_proto::method;
 use ledger_proto::v1;
 use ledger_shard::{ContentCursor, ContentPage, ContentQuery};
@@ -21,7 +21,7 @@ use crate::context::Stage;
 use crate::error::Failure;
 use crate::listener::answer_channel::{AnswerSender, answer_channel};
 use crate::listener::places::{AnswerStream, ClientAddress, held};
-use crate::routing::{Call, Freshness, Owner, ReadPlace, query_failure};
+use crate::routing::{Call, Freshness, Owner, ReadPlace, query_failure, relayed};
 
 /// The chunks streamed to one client.
 pub(crate) type ExportChunks = AnswerStream<v1::ExportBulkResponse>;
@@ -108,7 +108,7 @@ impl Api {
                 let answers = call
                     .forward_stream(method::EXPORT_BULK, remote, tokio_stream::once(message))
                     .await?;
-                Ok(answers.map(|answers| held(answers, place)))
+                Ok(answers.map(|answers| held(relayed(answers), place)))
             }
             ReadPlace::Here(owner, row) => {
                 let position = match position {
@@ -128,20 +128,18 @@ impl Api {
     }
 }
 
-/// The freshness that the first chunk needs. The height in a cursor was reached when the export began.
+/// The freshness that the first chunk needs. A given height is immutable, so any replica that has it can serve it.
 fn freshness(
     message: &v1::ExportBulkRequest,
     position: Option<&Position>,
 ) -> Result<Freshness, Failure> {
     let asked = consistency(message.consistency)?;
-    let Some(position) = position else {
-        return Ok(Freshness { consistency: asked, height_min: message.at_height.unwrap_or(0) });
-    };
-    if message.at_height.is_some_and(|height| height != position.height) {
+    let height = position.map(|position| position.height).or(message.at_height);
+    let Some(height_min) = height else { return Ok(asked.into()) };
+    if message.at_height.is_some_and(|height| height != height_min) {
         return Err(Failure::field("at_height", "is not the height of the cursor"));
     }
-    let consistency = ledger_proto::convert::Consistency::Eventual;
-    Ok(Freshness { consistency, height_min: position.height })
+    Ok(Freshness { consistency: Consistency::Eventual, height_min })
 }
 
 fn first_position(call: &Call, wanted: ExportSelection, height: u64) -> Result<Position, Failure> {

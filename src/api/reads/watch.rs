@@ -2,6 +2,9 @@
 //!
 //! Owns the stream's position, and the end of streams that nobody reads. Must never rely on a notification for every
 //! block: it only means that there is more, and the blocks are read from the vault's own chain.
+//!
+//! Silence on a watch means that nothing changed, so a watch needs quorum contact ([`VaultContact`]): it opens and sends
+//! heartbeats only while contact is fresh, and ends with a retryable error when contact is lost.
 
 use std::future::Future;
 use std::pin::pin;
@@ -12,28 +15,34 @@ use ledger_proto::convert::block::wire_announcement;
 use ledger_proto::convert::{Consistency, ids};
 use ledger_proto::method::{self, BoundedMessage, Method, ScopedRequest};
 use ledger_proto::v1;
+use ledger_shard::VaultRow;
 use ledger_types::VaultRef;
 use ledger_types::limits::WATCH_UNREAD_MS_MAX;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt as _;
-use tonic::{Extensions, Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use crate::api::service::Api;
 use crate::context::Stage;
 use crate::error::Failure;
 use crate::listener::answer_channel::{AnswerSender, answer_channel};
-use crate::listener::places::{AnswerStream, ClientAddress, held};
-use crate::routing::{Call, Deadline, Owner, ReadPlace, query_failure};
+use crate::listener::places::{AnswerStream, ClientAddress, StreamPlace, held};
+use crate::routing::{Call, Deadline, Owner, ReadPlace, query_failure, relayed};
+use crate::shards::vault_contact::VaultContact;
 
 /// Announcements streamed to one client.
 pub(crate) type BlockStream = AnswerStream<v1::BlockAnnouncement>;
 
 /// Answers queued for a slow client.
 const QUEUED_MAX: usize = 64;
-/// How often an idle stream checks that its vault is still here. Equal to the interval of heartbeats, so that a stream
-/// with them wakes once for both.
-const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a new watch waits for quorum contact. Covers the election of a hibernated shard.
+const CONTACT_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Replicas that are tried for a new watch.
+const ATTEMPTS_MAX: u32 = 3;
+/// Response header with the first height that a watch reports. A client that asked for "the next block" resumes there if
+/// the stream ends before its first message.
+const START_HEIGHT: &str = "ledger-start-height";
 
 pub(crate) trait WatchContent: Send + Sync + 'static {
     type Answer: BoundedMessage;
@@ -99,7 +108,7 @@ impl Api {
     }
 
     /// Reports every block of a vault from a height on.
-    pub(crate) async fn serve_watch<Q: BoundedMessage + ScopedRequest, T: WatchContent>(
+    pub(crate) async fn serve_watch<Q: BoundedMessage + ScopedRequest + Clone, T: WatchContent>(
         &self,
         method: Method<Q, T::Answer>,
         request: Request<Q>,
@@ -108,45 +117,31 @@ impl Api {
         let (metadata, extensions, message) = request.into_parts();
         let call = Call::begin_with(&self.slot, metadata, &extensions, &message)?;
         let Watch { vault, start_height, content } = validate(&message)?;
-        let api = self.clone();
-        let follow = async move |call: Call, (owner, tip): (Owner, u64), answers| {
-            let from = (owner, start_height.unwrap_or(tip + 1));
-            api.follow(&call, from, &content, &answers).await
+        let place = self.watch_permit(&call, &extensions)?;
+        let (owner, tip) = match open_watch(method, &call, vault, message).await? {
+            WatchSource::Remote(answers) => return Ok(answers.map(|all| held(relayed(all), place))),
+            WatchSource::Local { owner, tip } => (owner, tip),
         };
-        self.serve_stream(method, (&call, &extensions), (vault, message), follow).await
+        let (api, start_height) = (self.clone(), start_height.unwrap_or(tip + 1));
+        let follow = async move |call: Call, answers| {
+            api.follow(&call, (owner, start_height), &content, &answers).await
+        };
+        let answers = spawn_answers(&call, &extensions, follow);
+        let mut response = call.answer(owner.shard, held(answers, place));
+        response.metadata_mut().insert(START_HEIGHT, start_height.into());
+        Ok(response)
     }
 
-    /// Has `follow` answer from this node's replica of the vault, given its owner and tip, or forwards the request if there
-    /// is none.
-    pub(crate) async fn serve_stream<Q: BoundedMessage, A: BoundedMessage, F>(
+    /// Takes a permit for a watch. If the request was forwarded, the forwarding node counts it for its client.
+    pub(crate) fn watch_permit(
         &self,
-        method: Method<Q, A>,
-        (call, extensions): (&Call, &Extensions),
-        (vault, message): (VaultRef, Q),
-        follow: impl FnOnce(Call, (Owner, u64), AnswerSender<A>) -> F + Send + 'static,
-    ) -> Result<Response<AnswerStream<A>>, Failure>
-    where
-        F: Future<Output = Result<(), Failure>> + Send + 'static,
-    {
-        // If the request was forwarded, the forwarding node counts it for its client.
-        let client = call.forwarder.is_none().then(|| ClientAddress::of(extensions));
-        let place = self.place_to_watch(client)?;
-        match call.read_place(vault, Consistency::Eventual.into(), 0).await? {
-            ReadPlace::There(remote) => {
-                let messages = tokio_stream::once(message);
-                let answers = call.forward_stream(method, remote, messages).await?;
-                Ok(answers.map(|answers| held(answers, place)))
-            }
-            ReadPlace::Here(owner, row) => {
-                let at = (owner, row.height);
-                let answers =
-                    spawn_answers(call, extensions, move |call, answers| follow(call, at, answers));
-                Ok(call.answer(owner.shard, held(answers, place)))
-            }
-        }
+        call: &Call,
+        extensions: &Extensions,
+    ) -> Result<StreamPlace, Failure> {
+        self.place_to_watch(call.forwarder.is_none().then(|| ClientAddress::of(extensions)))
     }
 
-    /// Sends until the client disconnects or stops reading, the vault's replica leaves this node, or the node drains.
+    /// Sends until the client disconnects or stops reading, quorum contact is lost, or the node drains.
     async fn follow<T: WatchContent>(
         &self,
         call: &Call,
@@ -158,10 +153,10 @@ impl Api {
         // Subscribed before the tip is read, so that no block is missed.
         let mut tips = call.context.blocks.subscribe(owner.vault, 0);
         let mut drained = pin!(self.slot.drained());
+        let mut contact = VaultContact::new(&call.context.shards, owner.shard);
         loop {
             tips.borrow_and_update();
-            // The vault may get another owner meanwhile: its blocks stay where they are.
-            let tip = call.stale_row(owner)?.height;
+            let tip = contact.check(|| watched_row(call, owner))?.height;
             while next <= tip {
                 // Nothing is read for a client that has used up its memory for waiting answers.
                 if !in_time(answers.has_room(), next).await? {
@@ -182,8 +177,9 @@ impl Api {
                 }
                 tokio::task::consume_budget().await;
             }
-            let mut pause = IDLE_POLL_INTERVAL;
-            if let Some((silence, heartbeat)) = content.heartbeat(next, tip) {
+            let is_fresh = contact.is_fresh();
+            let mut pause = contact.check_interval();
+            if let Some((silence, heartbeat)) = content.heartbeat(next, tip).filter(|_| is_fresh) {
                 if reported.elapsed() >= silence {
                     let heartbeat = answers.count(Ok(heartbeat));
                     if !in_time(answers.send(heartbeat), next).await? {
@@ -204,9 +200,64 @@ impl Api {
     }
 }
 
+/// The replica that serves a watch.
+pub(crate) enum WatchSource<A> {
+    /// That of this node, which has fresh quorum contact.
+    Local { owner: Owner, tip: u64 },
+    /// That of another node, whose answers are relayed.
+    Remote(Box<Response<Streaming<A>>>),
+}
+
+/// Finds a replica of the vault with quorum contact: the local one, or else one on another node.
+pub(crate) async fn open_watch<Q: BoundedMessage + Clone, A: BoundedMessage>(
+    method: Method<Q, A>,
+    call: &Call,
+    vault: VaultRef,
+    message: Q,
+) -> Result<WatchSource<A>, Failure> {
+    let mut attempt = 0;
+    loop {
+        let opened = match call.read_place(vault, Consistency::Eventual.into(), attempt).await? {
+            ReadPlace::There(remote) => {
+                let messages = tokio_stream::once(message.clone());
+                let answers = call.forward_stream(method, remote, messages).await;
+                answers.map(|answers| WatchSource::Remote(Box::new(answers)))
+            }
+            ReadPlace::Here(owner, _) => {
+                // Leaves time to try another replica, or to send the reason.
+                let time_max = CONTACT_WAIT_MAX.min(call.deadline.check()? / 2);
+                let mut contact = VaultContact::new(&call.context.shards, owner.shard);
+                let row = contact.wait_fresh(time_max, || watched_row(call, owner)).await;
+                row.map(|row| WatchSource::Local { owner, tip: row.height })
+            }
+        };
+        attempt += 1;
+        let is_retried = match &opened {
+            // A replica that only lags behind knows a leader, which can serve the watch.
+            Err(Failure::NoQuorum { shard }) => call.context.live_leader(*shard).is_some(),
+            // The connection to the other node broke.
+            Err(Failure::OutcomeUnknown) => true,
+            Err(failure) => failure.is_stale_route(),
+            Ok(_) => false,
+        };
+        if !is_retried || call.is_forwarded || attempt == ATTEMPTS_MAX {
+            // A watch has no outcome that could be unknown.
+            return opened.map_err(|failure| failure.or_ask_again("no replica opened the watch"));
+        }
+    }
+}
+
+/// The row of a watched vault. The vault may get another owner meanwhile: its blocks stay where they are.
+fn watched_row(call: &Call, owner: Owner) -> Result<VaultRow, Failure> {
+    if call.context.signing.quarantine.holds(owner.vault) {
+        return Err(Failure::not_ready(format!("vault {} is in quarantine here", owner.vault)));
+    }
+    call.stale_row(owner)
+}
+
 /// Spawns a task that answers the client of a request with these extensions until it ends. Its error, if any, is the
 /// stream's last item.
-fn spawn_answers<A, F>(
+pub(crate) fn spawn_answers<A, F>(
     call: &Call,
     extensions: &Extensions,
     follow: impl FnOnce(Call, AnswerSender<A>) -> F + Send + 'static,

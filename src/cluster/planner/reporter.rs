@@ -12,7 +12,7 @@ use ledger_proto::internal::reports_client::ReportsClient;
 use ledger_proto::internal::{
     ArrivingReplica, FollowedLeader, ReportRequest, ReportResponse, StuckReplica,
 };
-use ledger_router::planner::REPORT_INTERVAL;
+use ledger_router::planner::{QUIET_AFTER, REPORT_INTERVAL};
 use ledger_shard::{DiskSpace, Store};
 use ledger_types::{NodeId, ReplicaId, ShardId};
 use tokio::sync::{Notify, watch};
@@ -26,10 +26,13 @@ use super::stuck_replicas::{LackingReplica, StuckReplicas, is_lacking};
 use super::{ClusterPlanner, SHARDS_REPORTED_MAX};
 use crate::cluster::majority::VoterSets;
 use crate::cluster::{ClusterAccess, feature_level};
+use crate::lifecycle::readiness::Readiness;
 use crate::transport::forwarding_proof::FORWARDED_BY;
 use crate::transport::snapshots::{FetchProgress, Fetcher};
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+/// Pause after the first report that no leader accepted. Doubles with each further one, up to the usual interval.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// A node that waits to leave ends after this time without a leader of the directory: the nodes that could need it were
 /// stopped too, and the last of them finds nobody to ask.
 const LEADERLESS_TIME: Duration = Duration::from_secs(30);
@@ -89,8 +92,10 @@ impl Reporter {
         answers.wait_for(|may_leave| *may_leave).await.expect("the sender lives in self");
     }
 
-    /// Reports for as long as the node runs.
-    pub async fn run(self: Arc<Reporter>) {
+    /// Reports for as long as the node runs. The answers are the quorum contact of a node without a replica of `_system`,
+    /// which is recorded in `readiness`.
+    pub async fn run(self: Arc<Reporter>, readiness: Arc<Readiness>) {
+        let mut retry_pause = RETRY_PAUSE_MIN;
         let mut measurements = Measurements::default();
         let mut answered_at = self.clock.now();
         loop {
@@ -101,14 +106,19 @@ impl Reporter {
             });
             let (request, measured) = measuring.await.expect("measuring a node does not panic");
             measurements = measured;
-            if let Some(answer) = self.send(request).await {
-                answered_at = self.clock.now();
+            let mut pause = PlannerClock::pause(REPORT_INTERVAL);
+            if let Some(answer) = self.send(request, &readiness).await {
+                (answered_at, retry_pause) = (self.clock.now(), RETRY_PAUSE_MIN);
                 self.follow(&answer);
-            } else if self.clock.now().saturating_sub(answered_at) >= LEADERLESS_TIME {
-                self.may_leave.send_replace(true);
+            } else {
+                if self.clock.now().saturating_sub(answered_at) >= LEADERLESS_TIME {
+                    self.may_leave.send_replace(true);
+                }
+                pause = pause.min(retry_pause);
+                retry_pause = pause * 2;
             }
             tokio::select! {
-                () = tokio::time::sleep(PlannerClock::pause(REPORT_INTERVAL)) => {}
+                () = tokio::time::sleep(pause) => {}
                 () = self.news.notified() => {}
             }
         }
@@ -149,7 +159,12 @@ impl Reporter {
 
     /// Gives the report to every voter of the directory. Returns the answer of the one that leads it; `None` if there is
     /// none. One that only says so would keep the report from the real leader, for which this node would then be lost.
-    async fn send(self: &Arc<Reporter>, request: ReportRequest) -> Option<ReportResponse> {
+    async fn send(
+        self: &Arc<Reporter>,
+        request: ReportRequest,
+        readiness: &Readiness,
+    ) -> Option<ReportResponse> {
+        let sent_ms = self.access.shards.monotonic_ms();
         let (own, request) = (self.access.identity.node, Arc::new(request));
         let system = self.access.directory.copy.shard(ShardId::SYSTEM)?;
         let voters = VoterSets::of(&system);
@@ -167,6 +182,11 @@ impl Reporter {
         let mut answers = BTreeMap::new();
         while let Some(answer) = asked.join_next().await {
             answers.extend(answer.ok());
+            let has_quorum =
+                answers.values().any(|one| is_followed(NodeId(one.leader), &answers, &voters));
+            if has_quorum && !self.access.directory.copy.holds_all_vaults() {
+                readiness.confirm_quorum(sent_ms, QUIET_AFTER);
+            }
             if let Some(leader) = find_leader(&answers, &voters) {
                 return answers.remove(&leader);
             }
@@ -204,12 +224,18 @@ impl Reporter {
 
 /// The node that has taken the report and that most voters name as the leader of the directory.
 fn find_leader(answers: &BTreeMap<NodeId, ReportResponse>, voters: &VoterSets) -> Option<NodeId> {
-    let is_leader = |node: NodeId| {
-        let naming = answers.iter().filter(|(_, answer)| answer.leader == node.0);
-        voters.has_majority_in_one(&naming.map(|(node, _)| *node).collect())
-    };
     let taken = answers.iter().filter(|(_, answer)| answer.is_taken);
-    taken.map(|(node, _)| *node).find(|node| is_leader(*node))
+    taken.map(|(node, _)| *node).find(|node| is_followed(*node, answers, voters))
+}
+
+/// True if a majority of the voters names this node as the leader of the directory. Node 0 stands for no leader.
+fn is_followed(
+    leader: NodeId,
+    answers: &BTreeMap<NodeId, ReportResponse>,
+    voters: &VoterSets,
+) -> bool {
+    let naming = answers.iter().filter(|(_, answer)| answer.leader == leader.0);
+    leader.0 != 0 && voters.has_majority_in_one(&naming.map(|(node, _)| *node).collect())
 }
 
 fn wire_stuck(stuck: &ledger_router::planner::StuckReplica) -> StuckReplica {

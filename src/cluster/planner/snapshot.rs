@@ -8,17 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ledger_proof::Threshold;
-use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity, SystemEntity as _};
+use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity};
 use ledger_router::planner::{
-    ClusterView, Neighbor, PlanReason, PlanRefusal, PlannerSettings, QUIET_AFTER,
-    REPLICATION_FACTOR_MAX, ReplicaChange, ReportTable,
+    ClusterView, Neighbor, PlanReason, PlanRefusal, PlannerSettings, QUIET_AFTER, ReplicaChange,
+    ReportTable,
 };
 use ledger_shard::StateReader;
-use ledger_shard::system::entity::{REPLICATION_FACTOR_KEY, SettingEntity, decommission_key};
+use ledger_shard::system::entity::decommission_key;
 use ledger_types::{NodeId, ShardId, VaultRef};
 
 use super::ClusterPlanner;
 use crate::cluster::feature_level::of_cluster;
+use crate::cluster::redundancy::replication_factor;
 use crate::cluster::relocations;
 
 /// The cluster, with the latest reports.
@@ -149,13 +150,6 @@ impl ClusterSnapshot {
 
 fn is_decommissioned(reader: &StateReader, node: NodeId) -> bool {
     reader.entity(VaultRef::SYSTEM, &decommission_key(node)).is_ok_and(|entity| entity.is_some())
-}
-
-/// The cluster's replication factor. `None` before the cluster is founded.
-fn replication_factor(reader: &StateReader) -> Option<usize> {
-    let entity = reader.entity(VaultRef::SYSTEM, REPLICATION_FACTOR_KEY).ok()??;
-    let factor = usize::try_from(SettingEntity::decode(&entity.value).ok()?.value).ok()?;
-    Some(factor.clamp(1, REPLICATION_FACTOR_MAX))
 }
 
 #[cfg(test)]

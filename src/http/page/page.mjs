@@ -96,7 +96,7 @@ function replicas(nodes, leader) {
 }
 
 function shardCard(shard) {
-  const state = !shard.has_majority ? "bad" : shard.problem ? "warn" : "good";
+  const state = !shard.takes_writes ? "bad" : shard.problem ? "warn" : "good";
   const card = element(
     "li",
     { "data-state": state },

@@ -1,0 +1,59 @@
+//! The configured redundancy of shards, for status reports and metrics.
+//!
+//! The planner lowers its target to what the present nodes can hold. This does not: a cluster that has too few nodes for its
+//! replication factor is under-replicated.
+
+use ledger_proof::system_entity::{NodeState, ShardEntity, SystemEntity as _};
+use ledger_router::Directory;
+use ledger_router::planner::REPLICATION_FACTOR_MAX;
+use ledger_shard::StateReader;
+use ledger_shard::system::entity::{REPLICATION_FACTOR_KEY, SettingEntity};
+use ledger_types::{NodeId, ShardId, VaultRef};
+
+/// Voters that `_system` needs at most. It gets more in a large cluster, but only after a delay.
+const SYSTEM_VOTERS_WANTED_MAX: usize = 3;
+
+/// How many voters each shard should have.
+#[derive(Clone, Copy, Debug)]
+pub struct Redundancy {
+    factor: usize,
+}
+
+impl Redundancy {
+    /// Reads the setting. `None` on a node without a replica of `_system`.
+    pub fn read(reader: &StateReader, directory: &Directory) -> Option<Redundancy> {
+        let factor = replication_factor(reader).filter(|_| directory.holds_all_vaults())?;
+        // Removed nodes stay in the metadata, so this tells a deliberate single node from the survivor of a larger cluster.
+        let was_always_alone = directory.nodes().len() == 1;
+        Some(Redundancy { factor: if was_always_alone { 1 } else { factor } })
+    }
+
+    /// The voters that this shard should have at least.
+    pub fn voters_wanted(self, shard: ShardId) -> usize {
+        match shard {
+            ShardId::SYSTEM => self.factor.min(SYSTEM_VOTERS_WANTED_MAX),
+            _ => self.factor,
+        }
+    }
+
+    /// The number of shards with too few voters. Replicas that are still being added and those of removed nodes do not
+    /// count as voters; those of nodes that are down do.
+    pub fn under_replicated_shards(self, directory: &Directory) -> usize {
+        let is_member =
+            |node: NodeId| directory.node(node).is_some_and(|one| one.state != NodeState::Removed);
+        let voters = |shard: &ShardEntity| {
+            let is_changing = shard.replicas.iter().any(|replica| replica.in_old_set);
+            let replicas = shard.replicas.iter().filter(|replica| is_member(replica.node));
+            replicas.filter(|one| if is_changing { one.in_old_set } else { one.in_new_set }).count()
+        };
+        let shards = directory.shards();
+        shards.iter().filter(|shard| voters(shard) < self.voters_wanted(shard.id)).count()
+    }
+}
+
+/// The cluster's replication factor. `None` before the cluster is founded.
+pub(super) fn replication_factor(reader: &StateReader) -> Option<usize> {
+    let entity = reader.entity(VaultRef::SYSTEM, REPLICATION_FACTOR_KEY).ok()??;
+    let factor = usize::try_from(SettingEntity::decode(&entity.value).ok()?.value).ok()?;
+    Some(factor.clamp(1, REPLICATION_FACTOR_MAX))
+}

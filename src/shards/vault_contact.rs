@@ -1,0 +1,91 @@
+//! Quorum contact of the local copy of a vault, for streams that must not outlive it.
+//!
+//! The rule is in [`ledger_shard::quorum_contact`]. This adds that a vault can move between shards: only the contact of
+//! its current owner counts, and a shard that has released the vault says nothing about it.
+
+use std::time::Duration;
+
+use ledger_shard::quorum_contact::{ContactMonitor, ContactState};
+use ledger_shard::{ShardHandle, VaultRow};
+use ledger_types::ShardId;
+use tokio::time::{Instant, sleep};
+
+use crate::error::Failure;
+
+/// Pause between checks while a request waits for the first probe.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Monitors the quorum contact of one vault for one request.
+pub struct VaultContact {
+    shards: ShardHandle,
+    /// The vault's owner at the last check.
+    shard: ShardId,
+    /// The contact that covers the row of the last check.
+    confirmed_ms: Option<u64>,
+    monitor: ContactMonitor,
+}
+
+impl VaultContact {
+    /// A monitor for a vault of this shard.
+    pub fn new(shards: &ShardHandle, shard: ShardId) -> VaultContact {
+        let monitor = ContactMonitor::new(shards.contact_limits());
+        VaultContact { shards: shards.clone(), shard, confirmed_ms: None, monitor }
+    }
+
+    /// Probes if that is due, and returns the vault's row. Must be called again within [`VaultContact::check_interval`].
+    /// Errors: those of `read_row`; contact is lost.
+    pub fn check(
+        &mut self,
+        read_row: impl Fn() -> Result<VaultRow, Failure>,
+    ) -> Result<VaultRow, Failure> {
+        // Before the row is read, so that the row includes everything that the contact covers.
+        let confirmed_ms = self.shards.probe_quorum(self.shard);
+        let row = read_row()?;
+        self.confirmed_ms = confirmed_ms.filter(|_| row.owner == self.shard && !row.is_released);
+        self.shard = row.owner;
+        match self.state() {
+            ContactState::Lost => Err(self.lost(&row)),
+            ContactState::Fresh | ContactState::Unconfirmed => Ok(row),
+        }
+    }
+
+    /// True if the row of the last check has every block that was committed until a moment ago.
+    pub fn is_fresh(&mut self) -> bool {
+        self.state() == ContactState::Fresh
+    }
+
+    /// Waits until contact is fresh, and returns the row. Errors: those of `read_row`; it is not fresh within `time_max`.
+    pub async fn wait_fresh(
+        &mut self,
+        time_max: Duration,
+        read_row: impl Fn() -> Result<VaultRow, Failure>,
+    ) -> Result<VaultRow, Failure> {
+        let deadline = Instant::now() + time_max;
+        loop {
+            let row = self.check(&read_row)?;
+            if self.is_fresh() {
+                return Ok(row);
+            }
+            if Instant::now() >= deadline {
+                return Err(self.lost(&row));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The longest time between two checks.
+    pub fn check_interval(&self) -> Duration {
+        Duration::from_millis(self.monitor.check_interval_ms())
+    }
+
+    fn state(&mut self) -> ContactState {
+        self.monitor.check(self.confirmed_ms, self.shards.monotonic_ms())
+    }
+
+    fn lost(&self, row: &VaultRow) -> Failure {
+        match row.is_released {
+            true => Failure::WrongShard { owner_epoch: None },
+            false => Failure::NoQuorum { shard: self.shard },
+        }
+    }
+}
