@@ -45,6 +45,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full. Data is refused soon.
+      # On small disks this comes before either threshold above.
+      - alert: LedgerDiskSpaceLow
+        expr: ledger_disk_space_low == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no room for new data. Enlarge its disk or delete data."
 
       - alert: LedgerReplicationLag
         expr: raft_replication_lag > 1000
@@ -77,6 +84,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} lacks {{ $value }} replicas. Stop or replace no other node."
+      - alert: LedgerUnderReplicated
+        expr: max by (namespace, job) (ledger_shards_under_replicated) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} shards have fewer voters than the replication factor. Stop or replace no node."
       - alert: LedgerShardDamaged
         expr: min by (namespace, job, group) (ledger_replica_is_damaged) == 1
         for: 5m

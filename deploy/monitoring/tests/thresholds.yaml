@@ -109,6 +109,22 @@ tests:
           - {labels: '{alertname="LedgerReplicaMissing", severity="warning", job="one"}', value: 1}
           - {labels: '{alertname="LedgerClockOff", severity="warning", job="one"}', value: 1}
 
+  - name: a survivor that is the only voter of its shards, on a disk without room
+    interval: 1m
+    input_series:
+      - series: 'ledger_ready{instance="0", job="survivor"}'
+        values: '1+0x30'
+      - series: 'ledger_shards_under_replicated{instance="0", job="survivor"}'
+        values: '9+0x30'
+      - series: 'ledger_disk_space_low{instance="0", job="survivor"}'
+        values: '1+0x30'
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="LedgerDiskSpaceLow", job="survivor"}', value: 1}
+          - {labels: '{alertname="LedgerUnderReplicated", job="survivor"}', value: 1}
+
   - name: Prometheus sees two of three nodes
     interval: 1m
     input_series:
