@@ -48,6 +48,7 @@ mod moving;
 mod operators;
 mod organizations;
 mod page;
+mod partitions;
 mod past_proofs;
 mod pods;
 mod points;
