@@ -363,7 +363,9 @@ impl ServiceRouter {
         if !is_node && !is_proof_in_message {
             caller.mark_as_client();
         }
-        if is_node || self.api.is_open() || is_proof_in_message {
+        // These act in the name of a member, so they require its pass in an open cluster too.
+        let is_members_only = path.starts_with(INTERNAL_PATHS) && !path.starts_with(METADATA_PATHS);
+        if is_node || is_proof_in_message || self.api.is_open() && !is_members_only {
             return Ok(None);
         }
         let Some(rpc) = rpc else { return Ok(None) };
@@ -373,6 +375,10 @@ impl ServiceRouter {
         let is_open_to_all = rpc.permission == Permission::Anyone;
         if headers.contains_key(FORWARDED_BY) || headers.contains_key(MEMBER) && !is_open_to_all {
             return Err(Failure::not_ready("it does not know the node that sends the request"));
+        }
+        if is_members_only {
+            caller.refusals().permission.inc();
+            return Err(Permit::refusal_of_non_member(caller));
         }
         let access = match self.api.access() {
             // What everybody may ask is answered all the time.

@@ -21,5 +21,5 @@ pub use services::{
     AddressBook, DirectoryService, DirectoryStream, FRAME_MESSAGES_MAX, FounderBook, FrameSink,
     JoinRefusal, JoiningNode, MESSAGE_BYTES_MAX, Membership, PROTOCOL_VERSION,
 };
-pub(crate) use state::{HandshakeSide, doubt_time_max, gone_after, is_majority, wire_founder};
 pub use state::{LocalNode, NodeIdentity, NodeMembership, PeerServices, PeerState};
+pub(crate) use state::{doubt_time_max, gone_after, is_majority, wire_founder};

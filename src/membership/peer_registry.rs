@@ -69,8 +69,9 @@ impl PeerRegistry {
         let mut unknown_peers = self.unknown_peers.lock();
         unknown_peers.retain(|_, one| now.saturating_duration_since(one.seen) < IDLE_TIME_MAX);
         if !unknown_peers.contains_key(&node) && unknown_peers.len() >= UNKNOWN_NODES_MAX {
-            let longest_unseen = unknown_peers.iter().min_by_key(|(_, one)| one.seen);
-            let (&evicted, _) = longest_unseen.expect("the limit is not zero");
+            // Unconfirmed IDs go first, so that a flood of them cannot evict a node that a member has confirmed.
+            let first = unknown_peers.iter().min_by_key(|(_, one)| (one.known.is_some(), one.seen));
+            let (&evicted, _) = first.expect("the limit is not zero");
             unknown_peers.remove(&evicted);
         }
         let new = UnknownPeer { seen: now, asked: None, known: None };
@@ -163,6 +164,17 @@ mod tests {
         assert_eq!(known(), Some(entity(999)), "what is known stays");
         registry.note(NodeId(5), begin + IDLE_TIME_MAX);
         assert_eq!(registry.unknown_peers_count(), 2);
+    }
+
+    #[test]
+    fn registry_keeps_confirmed_peer_during_flood() {
+        let (registry, begin) = (PeerRegistry::default(), Instant::now());
+        registry.note(NodeId(1), begin);
+        registry.learn(entity(1));
+        for node in 2..1000 {
+            registry.note(NodeId(node), begin + Duration::from_secs(1));
+        }
+        assert!(registry.unknown_peer(NodeId(1)).is_some());
     }
 
     #[test]

@@ -45,8 +45,8 @@ pub enum Membership {
     Unknown,
     /// It belongs to the cluster with this store.
     Member(StoreId),
-    /// It was removed permanently.
-    Removed,
+    /// It had this store, and was removed permanently.
+    Removed(StoreId),
 }
 
 /// Knows the nodes of the cluster: from the cluster metadata, or from the genesis before there is any.

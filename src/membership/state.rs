@@ -30,6 +30,7 @@ use super::record::{
 };
 use super::services::{AddressBook, DirectoryService, FrameSink};
 
+mod authentication;
 mod introductions;
 mod live;
 mod registration;
@@ -37,10 +38,10 @@ mod rejections;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use introductions::HandshakeSide;
+pub(crate) use authentication::AuthenticatedPeer;
 pub(crate) use introductions::OpenStream;
 use live::LiveStores;
-pub(crate) use live::{Speaker, gone_after};
+pub(crate) use live::gone_after;
 use rejections::Rejections;
 pub(crate) use rejections::{doubt_time_max, is_majority};
 
@@ -291,7 +292,7 @@ impl PeerState {
     }
 
     /// Reports to subscribers that a node has opened a stream.
-    pub(crate) fn arrived(&self, node: NodeId) {
+    fn arrived(&self, node: NodeId) {
         if let Some(arrivals) = self.arrivals.lock().get(&node) {
             arrivals.send_modify(|count| *count += 1);
         }

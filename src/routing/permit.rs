@@ -54,6 +54,11 @@ impl Permit {
         }
     }
 
+    /// The error for a caller without a member's pass who calls a method between nodes.
+    pub(crate) fn refusal_of_non_member(caller: &Caller) -> Failure {
+        refusal(caller.identity(), Permission::Member, None)
+    }
+
     /// The permit that came with a request.
     pub(crate) fn in_request(extensions: &Extensions) -> Option<Permit> {
         extensions.get::<Permit>().cloned()

@@ -14,9 +14,9 @@ use ledger_proto::internal::peer_server::{Peer, PeerServer};
 use ledger_proto::internal::{
     AdoptRequest, AdoptResponse, Adopted, DirectoryDelta, DirectoryRequest, Frame, FrameReply,
     HelloRequest, HelloResponse, JoinRequest, JoinResponse, Joined, LookupNodeRequest,
-    LookupNodeResponse, LookupVaultRequest, LookupVaultResponse, PeerIdentity, ProbeRequest,
-    ProbeResponse, PromiseRequest, PromiseResponse, Promised, Proof, Refusal, RefusalReason,
-    adopt_response, hello_response, join_response, promise_response,
+    LookupNodeResponse, LookupVaultRequest, LookupVaultResponse, ProbeRequest, ProbeResponse,
+    PromiseRequest, PromiseResponse, Promised, Proof, Refusal, RefusalReason, adopt_response,
+    hello_response, join_response, promise_response,
 };
 use ledger_proto::method::{ElementError, RAFT_MESSAGE, count_elements};
 use ledger_shard::{RaftMessage, message_checksum, wall_clock_ns};
@@ -33,17 +33,14 @@ use crate::membership::metrics::add;
 use crate::membership::promises::{ClusterStanding, PromiseRefusal};
 use crate::membership::proof::{Purpose, Statement};
 use crate::membership::record::SeenBoots;
-use crate::membership::state::{OpenStream, Speaker, wire_founder};
+use crate::membership::state::{AuthenticatedPeer, OpenStream, wire_founder};
 use crate::membership::{
-    DirectoryStream, FRAME_MESSAGES_MAX, Founder, GenesisPromise, HandshakeSide, JoinRefusal,
-    JoiningNode, MESSAGE_BYTES_MAX, Membership, PeerServices, PeerState, StateError,
+    DirectoryStream, FRAME_MESSAGES_MAX, Founder, GenesisPromise, JoinRefusal, JoiningNode,
+    MESSAGE_BYTES_MAX, PeerServices, PeerState, StateError,
 };
 
 /// How long a new stream may take to identify its sender.
 const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a stream may last whose sender `_system` does not have, as far as this node knows. Everybody can open one, and
-/// each takes a connection. A node that was just added opens another one.
-const UNKNOWN_SENDER_TIME_MAX: Duration = Duration::from_secs(5);
 /// An acknowledgment is sent after this many frames,
 const REPLY_FRAMES: u64 = 64;
 /// or with the next frame after this long.
@@ -131,16 +128,14 @@ impl PeerService {
         let serving = self.serving()?;
         self.state.check_protocol(request.protocol_version)?;
         let joining = self.joining_node(&request)?;
-        let store = joining.node.store;
-        let instance = request.instance_id.as_slice().try_into().ok();
-        let seen = SeenBoots { boots: request.boot_counter, instance };
-        self.state.check_boots(store, seen, false)?;
-        let known = serving.book.membership(NodeId(request.node_id));
-        let JoinRequest { store_id, boot_counter, instance_id, .. } = &request;
-        if known == Membership::Member(store)
-            && let Some(speaker) = Speaker::of(store_id, *boot_counter, instance_id)
-        {
-            self.state.accept_process(speaker)?;
+        match self.state.authenticate_join(&request, &*serving.book)? {
+            Some(peer) => self.state.admit(&peer, &*serving.book)?,
+            // A data directory that was copied before it joined has no node ID, but the store of a member.
+            None => {
+                let instance = request.instance_id.as_slice().try_into().ok();
+                let seen = SeenBoots { boots: request.boot_counter, instance };
+                self.state.check_boots(joining.node.store, seen)?;
+            }
         }
         let joined = serving.directory.join(joining).await;
         let number = joined.map_err(|refusal| self.join_refusal(refusal))?;
@@ -192,36 +187,20 @@ impl PeerService {
         wire
     }
 
-    /// Signs a refusal, if the refused node identified itself well enough.
-    fn signed(&self, refusal: Refusal, identity: Option<&PeerIdentity>) -> Refusal {
-        let refused = identity.and_then(|identity| {
-            Speaker::of(&identity.store_id, identity.boot_counter, &identity.instance_id)
-        });
-        match refused {
-            Some(refused) => self.state.sign_refusal(refusal, refused),
-            None => refusal,
-        }
-    }
-
     /// Checks the first frame of a stream and returns its sender.
     fn check_first(
         &self,
         serving: &PeerServices,
         frame: &Frame,
-    ) -> Result<(NodeId, Speaker), Refusal> {
+    ) -> Result<AuthenticatedPeer, Refusal> {
         let malformed = |detail: String| self.state.refusal(RefusalReason::Malformed, detail);
         peers::lane(frame.lane).map_err(|error| malformed(error.to_string()))?;
-        let (identity, book) = (frame.identity.as_ref(), &*serving.book);
-        let (node, speaker) = self.state.check_peer(identity, HandshakeSide::Request, book)?;
-        let is_first = frame.sequence == 1 && frame.sender_store == speaker.store.0;
+        let peer = self.state.check_introduction(frame.identity.as_ref(), &*serving.book)?;
+        let is_first = frame.sequence == 1 && frame.sender_store == peer.store().0;
         if !is_first || frame.messages.len() > FRAME_MESSAGES_MAX {
             return Err(malformed("the first frame is not the sender's first".to_owned()));
         }
-        if serving.book.membership(node) == Membership::Unknown {
-            self.state.registry().note(node, Instant::now());
-        }
-        self.state.arrived(node);
-        Ok((node, speaker))
+        Ok(peer)
     }
 }
 
@@ -236,15 +215,15 @@ impl Peer for PeerService {
     ) -> Result<Response<HelloResponse>, Status> {
         let request = request.into_inner();
         let identity = request.identity.as_ref();
-        let checked = self.serving().and_then(|serving| {
-            self.state.check_peer(identity, HandshakeSide::Request, &*serving.book)
-        });
+        let checked = self
+            .serving()
+            .and_then(|serving| self.state.check_introduction(identity, &*serving.book));
         let answer = match checked {
-            Ok((_, speaker)) => {
-                let (own, to) = (self.state.identity(), (speaker.store, &*request.challenge));
+            Ok(peer) => {
+                let (own, to) = (self.state.identity(), (peer.store(), &*request.challenge));
                 hello_response::Answer::Identity(self.state.prove(own, Purpose::Answer, to))
             }
-            Err(refusal) => hello_response::Answer::Refusal(self.signed(refusal, identity)),
+            Err(refusal) => hello_response::Answer::Refusal(refusal),
         };
         let disk = Some(self.state.disks().own().into());
         Ok(Response::new(HelloResponse { answer: Some(answer), wall_ns: wall_clock_ns(), disk }))
@@ -272,26 +251,18 @@ impl Peer for PeerService {
             return Err(Failure::Malformed.into());
         };
         match self.check_first(serving, &first) {
-            Ok((node, speaker)) => {
+            Ok(peer) => {
                 let PeerServices { sink, book, .. } = serving.clone();
-                let (state, open) = (self.state.clone(), self.state.open_stream(speaker));
-                let inbound = InboundStream {
-                    state,
-                    sink,
-                    book,
-                    node,
-                    speaker,
-                    sequence: 1,
-                    replies,
-                    _open: open,
-                };
+                let (state, open) = (self.state.clone(), self.state.open_stream(&peer));
+                let inbound =
+                    InboundStream { state, sink, book, peer, sequence: 1, replies, _open: open };
                 let closing = self.state.closing();
                 inbound.deliver(first.messages);
                 tokio::spawn(inbound.receive(frames, closing));
             }
             Err(refusal) => {
                 tracing::warn!(detail = %refusal.detail, "refused a stream of another node");
-                refuse(self.signed(refusal, first.identity.as_ref()));
+                refuse(refusal);
             }
         }
         Ok(Response::new(ReceiverStream::new(answer)))
@@ -420,8 +391,7 @@ struct InboundStream {
     state: Arc<PeerState>,
     sink: Arc<dyn crate::membership::FrameSink>,
     book: Arc<dyn crate::membership::AddressBook>,
-    node: NodeId,
-    speaker: Speaker,
+    peer: AuthenticatedPeer,
     sequence: u64,
     replies: mpsc::Sender<Result<FrameReply, Status>>,
     _open: OpenStream,
@@ -430,20 +400,14 @@ struct InboundStream {
 impl InboundStream {
     async fn receive(mut self, mut frames: Streaming<Frame>, mut closing: watch::Receiver<bool>) {
         let mut replied = (self.sequence, Instant::now());
-        let mut known_check = tokio::time::interval(UNKNOWN_SENDER_TIME_MAX);
-        known_check.reset();
         loop {
             let next = tokio::select! {
                 next = frames.message() => next,
-                _ = known_check.tick() => match self.book.membership(self.node) {
-                    Membership::Unknown => return,
-                    Membership::Member(_) | Membership::Removed => continue,
-                },
                 _ = closing.wait_for(|closed| *closed) => return,
             };
             let Ok(Some(frame)) = next else { return };
             if let Err(refusal) = self.check(&frame) {
-                let refusal = Some(self.state.sign_refusal(refusal, self.speaker));
+                let refusal = Some(self.state.sign_refusal(refusal, &self.peer));
                 // Do not wait for a sender that does not read its replies.
                 let _ = self.replies.try_send(Ok(FrameReply { refusal, ..FrameReply::default() }));
                 return;
@@ -468,7 +432,7 @@ impl InboundStream {
     /// Checks a later frame, and that its sender is still accepted.
     fn check(&self, frame: &Frame) -> Result<(), Refusal> {
         let malformed = |detail: &str| Err(self.state.refusal(RefusalReason::Malformed, detail));
-        if frame.sender_store != self.speaker.store.0 {
+        if frame.sender_store != self.peer.store().0 {
             return malformed("a frame names another sender than its stream");
         }
         if frame.sequence != self.sequence + 1 {
@@ -477,7 +441,7 @@ impl InboundStream {
         if frame.messages.len() > FRAME_MESSAGES_MAX {
             return malformed("a frame carries too many messages");
         }
-        self.state.check_still(self.node, self.speaker, &*self.book)
+        self.state.check_still(&self.peer, &*self.book)
     }
 
     /// Passes on all messages of a frame at once.
@@ -496,9 +460,9 @@ impl InboundStream {
         let damaged = count - messages.len();
         if damaged > 0 {
             add(&metrics.damaged, damaged as u64);
-            tracing::warn!(node = %self.node, damaged, "messages changed on their way here");
+            tracing::warn!(node = %self.peer.node(), damaged, "messages changed on their way here");
         }
-        self.sink.messages(self.node, messages);
+        self.sink.messages(self.peer.node(), messages);
     }
 }
 

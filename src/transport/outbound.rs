@@ -28,9 +28,7 @@ use super::queue::{LaneQueue, PushOutcome, first_frame};
 use crate::lifecycle::tasks::keep_running;
 use crate::membership::metrics::add;
 use crate::membership::proof::{Purpose, draw_challenge};
-use crate::membership::{
-    AddressBook, FrameSink, HandshakeSide, MESSAGE_BYTES_MAX, Membership, PeerState,
-};
+use crate::membership::{AddressBook, FrameSink, MESSAGE_BYTES_MAX, Membership, PeerState};
 
 /// Timeout for connecting, and for the answer to an introduction.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -329,10 +327,10 @@ impl LaneTask {
                 return Err(LinkError::Distrusted(state.refusal(reason, "an empty answer")));
             }
         };
-        let checked =
-            state.check_peer(Some(&identity), HandshakeSide::Response(&challenge), &**book);
-        let (node, speaker) = checked.map_err(LinkError::Distrusted)?;
-        state.accepted_by(speaker.store);
+        let checked = state.check_answer(&identity, &challenge, &**book);
+        let peer = checked.map_err(LinkError::Distrusted)?;
+        state.accepted_by(&peer);
+        let node = peer.node();
         if node != self.node {
             return Err(LinkError::OtherNode(node));
         }

@@ -64,6 +64,11 @@ impl MemoryRows {
         Arc::new(MemoryRows { rows: Mutex::new(Rows { values, cluster, ..Rows::default() }) })
     }
 
+    /// The number of writes so far.
+    pub(crate) fn writes(&self) -> usize {
+        self.rows.lock().writes
+    }
+
     pub(crate) fn crash_at(&self, crash: Crash) {
         self.rows.lock().crash = Some(crash);
     }

@@ -1,6 +1,6 @@
 //! The transport over loopback: order, refusals, reconnecting, loss.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ledger_proto::internal::{self, Frame, LookupVaultRequest, PeerIdentity, RefusalReason};
 use ledger_shard::{Lane, OutMessage, Outbox};
@@ -202,7 +202,7 @@ async fn identities_are_checked_one_by_one() {
         let changed = introduction(&second, &first.state, change).await;
         assert_eq!(second.greet(changed).await, Some(reason));
     }
-    second.book.set(NodeId(1), &first.address, Membership::Removed);
+    second.book.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
     assert_eq!(second.greet(own).await, Some(RefusalReason::Removed));
 }
 
@@ -235,23 +235,26 @@ async fn a_stream_that_breaks_its_rules_ends() {
 }
 
 #[tokio::test]
-async fn nobody_unknown_keeps_a_stream() {
+async fn stream_of_unknown_node_is_refused_until_its_key_is_known() {
     let (first, second) = pair().await;
-    let store = first.state.local().store;
-    let mut streams = Vec::new();
-    for number in [1, 77] {
-        let identity = introduction(&second, &first.state, |own| own.node_id = number).await;
-        let opening = queue::first_frame(store, internal::Lane::Data, identity);
-        let frames = [Frame { sequence: 1, ..opening }];
-        let frames =
-            tokio_stream::StreamExt::chain(tokio_stream::iter(frames), tokio_stream::pending());
-        let opened = second.client().await.exchange(frames).await.expect("opens");
-        streams.push(opened.into_inner());
-    }
-    let (mut unknown, mut member) = (streams.remove(1), streams.remove(0));
-    assert_eq!(unknown.message().await.expect("ends well"), None);
-    let kept = tokio::time::timeout(Duration::from_millis(100), member.message()).await;
-    assert!(kept.is_err(), "a member's stream goes on: {kept:?}");
+    // Under an unknown ID, with a member's store: an open stream would keep that store alive after its process ended.
+    let identity = introduction(&second, &first.state, |own| own.node_id = 77).await;
+    let opening = queue::first_frame(first.state.local().store, internal::Lane::Data, identity);
+    let messages = vec![internal::GroupMessage::default()];
+    let frames = tokio_stream::once(Frame { sequence: 1, messages, ..opening });
+    let mut replies = second.client().await.exchange(frames).await.expect("opens").into_inner();
+    let reply = replies.message().await.expect("answers").expect("a reply");
+    assert_eq!(reply.refusal.expect("a refusal").reason(), RefusalReason::Unspecified);
+    assert!(second.sink.messages.lock().is_empty());
+    assert_eq!(second.state.registry().to_ask_about(Instant::now()), Some(NodeId(77)));
+
+    let joined = TestNode::start(3, 2, MemoryRows::new()).await;
+    let genesis = first.state.established().expect("a member").genesis;
+    joined.state.join(NodeId(3), genesis).expect("writes");
+    let greet = async || second.greet(introduction(&second, &joined.state, |_| ()).await).await;
+    assert_eq!(greet().await, Some(RefusalReason::Unspecified));
+    second.book.set(NodeId(3), &joined.address, Membership::Member(joined.state.local().store));
+    assert_eq!(greet().await, None);
 }
 
 #[tokio::test]

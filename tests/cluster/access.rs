@@ -50,7 +50,7 @@ fn protected_methods() -> Vec<(MethodDescriptor, &'static method::Rpc)> {
     with_row.filter(|(_, rpc)| rpc.permission != Permission::Anyone).collect()
 }
 
-async fn refusal(line: &Line, rpc: &method::Rpc, body: Vec<u8>) -> Status {
+pub(super) async fn refusal(line: &Line, rpc: &method::Rpc, body: Vec<u8>) -> Status {
     match line.call(rpc.path, frame(&body), &[], rpc.has_answer_stream).await {
         Ok(ServerAnswer::Status(status)) => status,
         _ => panic!("{} is answered", rpc.path),

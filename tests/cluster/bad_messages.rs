@@ -8,7 +8,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::alike::assert_alike;
 use super::harness::*;
-use super::unknown_peers::{Attacker, probe};
+use super::unknown_peers::Attacker;
 
 /// Raft's numbers for an append, a vote request, a heartbeat and an order to campaign.
 const APPEND: i32 = 3;
@@ -102,13 +102,13 @@ fn lies(victim: Victim, member: u64) -> Vec<internal::GroupMessage> {
     messages
 }
 
-/// Connects to a node as one that is not in `_system`. The stream ends when the sender is dropped.
+/// Connects to a node as a member without replicas. The stream ends when the sender is dropped.
 async fn speak(
+    attacker: &Attacker,
     address: &str,
     messages: Vec<internal::GroupMessage>,
 ) -> mpsc::Sender<internal::Frame> {
-    let unknown_peer = Attacker::of(&probe(address).await, "127.0.0.1:1");
-    let identity = unknown_peer.prove(address, unknown_peer.identity.clone()).await.unwrap();
+    let identity = attacker.prove(address, attacker.identity.clone()).await.unwrap();
     let store = identity.store_id.clone();
     let (frames, stream) = mpsc::channel(2);
     let first = internal::Frame {
@@ -132,12 +132,13 @@ async fn speak(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forged_messages_of_an_unknown_peer_end_no_node_and_enter_no_log() {
+async fn forged_messages_of_a_node_outside_the_shard_end_no_node_and_enter_no_log() {
     if !may_be_open() {
         return;
     }
     let mut cluster = Cluster::start(3).await;
     let vault = cluster.vaults("forged", 1).await[0];
+    let attacker = Attacker::joined(&cluster).await;
     let mut victims = Vec::new();
     for node in cluster.nodes() {
         let reported = node.status().await.unwrap().system.unwrap();
@@ -149,7 +150,7 @@ async fn forged_messages_of_an_unknown_peer_end_no_node_and_enter_no_log() {
     for (number, address) in cluster.addresses().iter().enumerate() {
         let member = victims[(number + 1) % victims.len()].replica_id;
         let lies = lies(victims[number], member);
-        streams.push(speak(address, lies).await);
+        streams.push(speak(&attacker, address, lies).await);
     }
     for (number, server) in cluster.servers.iter().enumerate() {
         let refused = eventually("a node tells of the lies", async || {

@@ -1,5 +1,6 @@
 //! Checkpoints that a majority cosigned, and what voters refuse to cosign.
 
+use ledger::transport::forwarding_proof::MemberPass;
 use ledger_client::{ClientError, Reason as ClientReason, VerifiedOptions};
 use ledger_proof::system_entity::{
     NodeEntity, SystemEntity as _, VaultEntity, node_key, vault_key,
@@ -18,6 +19,7 @@ use rustix::process::Signal;
 use super::harness::*;
 use super::load::Load;
 use super::proofs::client;
+use super::unknown_peers::member_pass;
 
 /// A signed checkpoint of the vault's current log.
 async fn fresh_note(node: &Node, vault: VaultRef) -> SignedNote {
@@ -153,6 +155,7 @@ async fn a_cluster_founded_with_all_voters_needs_every_one_of_them() {
 /// A request to node 0 for a cosignature, in the name of node 1.
 struct CosignCase {
     node: Node,
+    pass: MemberPass,
     request: internal::CosignRequest,
 }
 
@@ -173,13 +176,15 @@ impl CosignCase {
             size: tip.size,
             root: tip.root.0.to_vec(),
         };
-        CosignCase { node, request }
+        let pass = member_pass(cluster, &cluster.servers[0].address()).await;
+        CosignCase { node, pass, request }
     }
 
     async fn ask(&self, change: impl FnOnce(&mut internal::CosignRequest)) -> Answer {
         let mut request = self.request.clone();
         change(&mut request);
-        let mut client = CosignersClient::new(self.node.channel.clone());
+        let mut client =
+            CosignersClient::with_interceptor(self.node.channel.clone(), self.pass.clone());
         client.cosign(request).await.unwrap().into_inner().answer.unwrap()
     }
 

@@ -1,5 +1,6 @@
 //! A client cannot harm others by requesting as much as possible, by claiming to be a node, or by using their names.
 
+use ledger::transport::forwarding_proof::MemberPass;
 use ledger_client::{ClientConfig, ClientGuard};
 use ledger_proto::convert::ids::{CLIENT_SECRET, guarded_client};
 use ledger_proto::internal;
@@ -24,6 +25,7 @@ use tonic_types::StatusExt as _;
 
 use super::attacks::attacker::forged_pass;
 use super::harness::*;
+use super::unknown_peers::member_pass;
 
 /// By default, one client may use one in this many of a node's slots.
 const SHARE: usize = 4;
@@ -119,7 +121,11 @@ async fn a_client_that_says_it_is_a_node_is_counted_like_any_other() {
 type Questions = JoinSet<Result<Response<internal::CosignResponse>, Status>>;
 
 /// Asks a node for signatures on the logs of this many vaults that do not exist, all at once.
-pub(super) async fn ask_about_nothing(node: &Node, questions: u64) -> Result<Questions, Status> {
+pub(super) async fn ask_about_nothing(
+    node: &Node,
+    pass: &MemberPass,
+    questions: u64,
+) -> Result<Questions, Status> {
     let mut peer = PeerClient::new(node.channel.clone());
     let probe = peer.probe(internal::ProbeRequest::default()).await?.into_inner();
     let first = 1_000_000_000 + u64::from(rand::random::<u32>());
@@ -135,7 +141,7 @@ pub(super) async fn ask_about_nothing(node: &Node, questions: u64) -> Result<Que
             size: 1,
             root: vec![1; 32],
         };
-        let mut cosigners = CosignersClient::new(node.channel.clone());
+        let mut cosigners = CosignersClient::with_interceptor(node.channel.clone(), pass.clone());
         asking.spawn(async move { cosigners.cosign(question).await });
     }
     Ok(asking)
@@ -146,9 +152,10 @@ async fn nothing_is_kept_of_vaults_that_do_not_exist() {
     let cluster = Cluster::start(1).await;
     let watched = async || cluster.metric(0, "ledger_vaults_watched").await;
     let before = watched().await;
-    let mut asking = ask_about_nothing(&cluster.node(0), 500).await.unwrap();
+    let pass = member_pass(&cluster, &cluster.servers[0].address()).await;
+    let mut asking = ask_about_nothing(&cluster.node(0), &pass, 500).await.unwrap();
     while let Some(answer) = asking.join_next().await {
-        // However an unknown peer is refused, its request leaves no state behind.
+        // However it is refused, the request leaves no state behind.
         if let Ok(answer) = answer.unwrap() {
             assert!(matches!(answer.into_inner().answer, Some(Answer::Refusal(_))));
         }

@@ -224,7 +224,7 @@ async fn assert_stays_open(cluster: &Cluster, survivor: Vec<u8>) {
     let vaults = Vec::new();
     let forged = ReopenVaults { shard: ShardId(1), vaults, is_last: true };
     let forged = SystemCommand::ReopenVaults(forged);
-    let outcome = propose_as(survivor, &leader, &forged).await;
+    let outcome = propose_as(cluster, survivor, &leader, &forged).await;
     assert_eq!(outcome, ProposeOutcome::Retry);
 }
 

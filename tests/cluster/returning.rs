@@ -16,7 +16,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId};
 
 use super::harness::*;
 use super::load::{Load, assert_held};
-use super::unknown_peers::probe;
+use super::unknown_peers::{member_pass, probe};
 
 /// The only data shard.
 const SHARD: ShardId = ShardId(1);
@@ -54,11 +54,12 @@ async fn propose(cluster: &Cluster, command: &SystemCommand) -> Result<ProposeOu
         return Err("it has no leader".to_owned());
     }
     let store_id = probe(&leader).await.founder.unwrap().store_id;
-    Ok(propose_as(store_id, &leader, command).await)
+    Ok(propose_as(cluster, store_id, &leader, command).await)
 }
 
 /// Sends a command to the leader of `_system`, in the name of the node with this store.
 pub(super) async fn propose_as(
+    cluster: &Cluster,
     store_id: Vec<u8>,
     leader: &str,
     command: &SystemCommand,
@@ -69,7 +70,8 @@ pub(super) async fn propose_as(
         command: system_entry(command),
         store_id,
     };
-    let mut commands = CommandsClient::connect(format!("http://{leader}")).await.unwrap();
+    let pass = member_pass(cluster, leader).await;
+    let mut commands = CommandsClient::with_interceptor(Node::at(leader).channel, pass);
     commands.propose(request).await.unwrap().into_inner().outcome()
 }
 

@@ -2,11 +2,13 @@
 //!
 //! Each attack here once stopped or took over real nodes with a handful of messages.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ledger::membership::proof::{Credentials, Purpose, Statement, draw_challenge};
-use ledger::membership::{Founder, GenesisPromise};
+use ledger::membership::{Founder, GenesisPromise, NodeIdentity};
+use ledger::transport::forwarding_proof::{ForwardingProofs, MemberPass};
 use ledger_cli::process::{ServerSpec, plan, start_all};
 use ledger_proof::NodeKey;
 use ledger_proto::internal::peer_client::PeerClient;
@@ -15,15 +17,18 @@ use ledger_proto::internal::{
     ProbeResponse, PromiseRequest, Refusal, RefusalReason, hello_response, join_response,
     promise_response,
 };
-use ledger_shard::FEATURE_LEVEL;
+use ledger_proto::method;
+use ledger_shard::{FEATURE_LEVEL, SystemClock};
 use ledger_tests::server_program;
-use ledger_types::{ClusterId, StoreId};
+use ledger_types::access::Permission;
+use ledger_types::{ClusterId, NodeId, StoreId};
 use tokio::net::TcpListener;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
 use super::attacks::attacker::{Broken, ELSEWHERE};
 use super::harness::*;
+use super::raw_call::Line;
 
 const SECRET: &str = "only our nodes know this";
 
@@ -45,6 +50,25 @@ pub(super) async fn probe(address: &str) -> ProbeResponse {
 /// Like [`probe`], of a node that may close the connection.
 pub(super) async fn try_probe(address: &str) -> Result<ProbeResponse, Broken> {
     Ok(try_client(address).await?.probe(ProbeRequest::default()).await?.into_inner())
+}
+
+/// The pass that the node at this address accepts from a member: its own.
+pub(super) async fn member_pass(cluster: &Cluster, address: &str) -> MemberPass {
+    let server = cluster.servers.iter().find(|server| server.address() == address).unwrap();
+    let seed = std::fs::read(server.spec().data_dir.join("node.key")).unwrap();
+    let key = Arc::new(NodeKey::from_seed(&seed.try_into().unwrap()));
+    let node = Node::at(address).status().await.unwrap().node.unwrap();
+    let identity = NodeIdentity {
+        node: NodeId(node.node_id),
+        name: node.name,
+        store: StoreId::from_hex(&node.store_id).unwrap(),
+        cluster: ClusterId::from_hex(&node.cluster_id).unwrap(),
+        domain: node.cluster_domain,
+        advertise_addr: address.to_owned(),
+        boot_counter: 1,
+    };
+    let proofs = Arc::new(ForwardingProofs::new(&identity, key));
+    MemberPass::new(proofs, Arc::new(SystemClock)).to(address)
 }
 
 /// An unknown peer with its own key, which `_system` does not have.
@@ -86,6 +110,23 @@ impl Attacker {
         let statement = statement.with_identity(&identity, "");
         let proof = Some(self.credentials.prove(&statement, &probed.challenge));
         Ok(PeerIdentity { proof, ..identity })
+    }
+
+    /// Joins a cluster without a join secret through the leader of `_system`, and waits until all nodes accept it.
+    pub(super) async fn joined(cluster: &Cluster) -> Attacker {
+        let leader = cluster.servers[cluster.leader(0).await].address();
+        let mut attacker = Attacker::of(&probe(&leader).await, "127.0.0.1:1");
+        let new = PeerIdentity { node_id: 0, ..attacker.identity.clone() };
+        let join = async || attacker.join(&leader, new.clone()).await.unwrap();
+        attacker.identity.node_id = eventually("the attacker joins", join).await;
+        for address in cluster.addresses() {
+            eventually("a node accepts the attacker", async || {
+                let identity = attacker.prove(&address, attacker.identity.clone()).await.unwrap();
+                hello(&address, identity).await
+            })
+            .await;
+        }
+        attacker
     }
 
     /// Requests registration under this identity, with the best proof that the unknown peer can make.
@@ -157,14 +198,16 @@ async fn nobody_speaks_for_a_healthy_node_and_makes_it_leave() {
     let mut cluster = Cluster::start(3).await;
     let vault = cluster.vaults("strangers", 1).await[0];
     let addresses = cluster.addresses();
-    let unknown_peer = Attacker::of(&probe(&addresses[0]).await, "127.0.0.1:1");
+    let unknown_peer = Attacker::joined(&cluster).await;
+    let mut identities = BTreeMap::new();
     for (victim, witness) in [(1, 0), (2, 0), (0, 1), (0, 2)] {
-        let (victim, witness) = (&addresses[victim], &addresses[witness]);
-        // Anybody can query a node's identity. Here it is replayed elsewhere with a higher start counter, which once
+        let (number, victim, witness) = (victim, &addresses[victim], &addresses[witness]);
+        // Any member can query a node's identity. Here it is replayed elsewhere with a higher start counter, which once
         // made the witness reject the true node permanently.
         let own = unknown_peer.prove(victim, unknown_peer.identity.clone()).await.unwrap();
         let mut stolen = hello(victim, own).await.unwrap();
         stolen.boot_counter = 1 << 40;
+        identities.insert(number, stolen.clone());
         let refusal = hello(witness, stolen.clone()).await.unwrap_err();
         assert!(refusal.detail.contains("no challenge"), "{refusal:?}");
         let forged = unknown_peer.prove(witness, stolen).await.unwrap();
@@ -173,11 +216,32 @@ async fn nobody_speaks_for_a_healthy_node_and_makes_it_leave() {
     }
     for number in 0..3 {
         assert!(cluster.servers[number].stop().await.unwrap().success());
+        // While the node is silent, the boot counter of a join request in its name was once stored.
+        let public_key = unknown_peer.identity.public_key.clone();
+        let posing = PeerIdentity { public_key, ..identities[&number].clone() };
+        for witness in addresses.iter().filter(|address| **address != addresses[number]) {
+            let refusal = unknown_peer.join(witness, posing.clone()).await.unwrap().unwrap_err();
+            assert_eq!(refusal.reason(), RefusalReason::Unproved, "{refusal:?}");
+        }
         cluster.resume(number).await;
         cluster.node(number).put_in_time(vault, "still", b"here").await;
     }
     for number in 0..3 {
         assert!(cluster.metric(number, "ledger_peer_rejecting_voters").await < 1.0);
+    }
+}
+
+/// Calls every method that acts in the name of a member, without a pass.
+async fn assert_methods_require_member_pass(address: &str) {
+    let line = Line::open(address).await;
+    let is_members_only = |rpc: &&method::Rpc| {
+        rpc.permission == Permission::Member && !rpc.path.starts_with("/ledger.internal.v1.Peer/")
+    };
+    let methods: Vec<_> = method::ALL.iter().filter(is_members_only).collect();
+    assert!(methods.len() >= 8, "{}", methods.len());
+    for rpc in methods {
+        let status = super::access::refusal(&line, rpc, Vec::new()).await;
+        assert_eq!(status.code(), Code::PermissionDenied, "{}: {status:?}", rpc.path);
     }
 }
 
@@ -194,6 +258,7 @@ async fn nobody_moves_a_node_but_itself_and_few_may_join_at_once() {
     // `_system` is ready once it has accepted a write.
     cluster.vaults("strangers", 1).await;
     let leader = cluster.servers[cluster.leader(0).await].address();
+    assert_methods_require_member_pass(&leader).await;
     for victim in cluster.addresses() {
         let probed = probe(&victim).await;
         let founder = probed.founder.clone().unwrap();

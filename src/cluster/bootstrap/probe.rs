@@ -24,8 +24,8 @@ use crate::membership::promises::ClusterStanding;
 use crate::membership::proof::{Purpose, Statement, draw_challenge};
 use crate::membership::record::Voter;
 use crate::membership::{
-    AddressBook, Founder, GenesisPromise, HandshakeSide, MESSAGE_BYTES_MAX, Membership, PeerState,
-    doubt_time_max, is_majority, wire_founder,
+    AddressBook, Founder, GenesisPromise, MESSAGE_BYTES_MAX, Membership, PeerState, doubt_time_max,
+    is_majority, wire_founder,
 };
 use crate::transport::channels::endpoint;
 use crate::transport::introduce_to;
@@ -277,9 +277,8 @@ pub(crate) async fn known_level_of(state: &PeerState, node: &NodeEntity) -> Opti
     let introducing = introduce_to(state, &mut client, internal::Lane::Control, to);
     let (_, answer, challenge) = timeout(PROBE_TIMEOUT, introducing).await.ok()?.ok()?;
     let hello_response::Answer::Identity(identity) = answer.answer? else { return None };
-    let side = HandshakeSide::Response(&challenge);
-    let (answering, _) = state.check_peer(Some(&identity), side, &*state.serving()?.book).ok()?;
-    (answering == node.id).then_some(identity.feature_level)
+    let answering = state.check_answer(&identity, &challenge, &*state.serving()?.book).ok()?;
+    (answering.node() == node.id).then_some(identity.feature_level)
 }
 
 /// The store that answers, and the random challenge that this node has to sign.
@@ -336,10 +335,9 @@ pub(crate) async fn introduce(state: &Arc<PeerState>, addresses: Vec<String>) ->
     for (answer, challenge) in asked.join_all().await.into_iter().flatten() {
         match answer {
             hello_response::Answer::Identity(identity) => {
-                let side = HandshakeSide::Response(&challenge);
-                if let Ok((_, speaker)) = state.check_peer(Some(&identity), side, &book) {
-                    state.accepted_by(speaker.store);
-                    accepted.insert(speaker.store);
+                if let Ok(peer) = state.check_answer(&identity, &challenge, &book) {
+                    state.accepted_by(&peer);
+                    accepted.insert(peer.store());
                 }
             }
             hello_response::Answer::Refusal(refusal) => {

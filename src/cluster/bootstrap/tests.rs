@@ -220,7 +220,7 @@ async fn a_removed_store_does_not_start_again() {
     let (first, second) = pair().await;
     let peers = [second.address.clone()];
     start_again(&first, &first.rows, 2, &peers).await.expect("a member");
-    second.book.set(NodeId(1), &first.address, Membership::Removed);
+    second.book.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
     let error = stopped_by(start_again(&first, &first.rows, 3, &peers).await);
     assert!(matches!(error, StateError::Removed { .. }), "{error:?}");
     // From now on it knows without asking another node.
@@ -249,7 +249,7 @@ async fn remembered_addresses_are_asked_when_the_configured_ones_are_silent() {
     let (first, second) = pair().await;
     let addresses = vec![(NodeId(2), second.address.clone())];
     first.state.remember_addresses(&addresses).expect("writes");
-    second.book.set(NodeId(1), &first.address, Membership::Removed);
+    second.book.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
     let error = stopped_by(start_again(&first, &first.rows, 2, &[]).await);
     assert!(matches!(error, StateError::Removed { .. }), "{error:?}");
 }

@@ -96,8 +96,13 @@ impl LocalDirectory {
             return Err(JoinRefusal::Unproved(detail.to_owned()));
         }
         match self.cache.copy.node_of_store(joining.node.store) {
-            // For a known store, the replicated command decides.
+            // The request is signed with the key that it contains. Only the registered one may cause a log entry.
+            Some(known) if known.public_key != joining.node.public_key => {
+                let refusal = SystemRefusal::PublicKeyChanged { node: known.id };
+                return Err(JoinRefusal::Unproved(refusal.to_string()));
+            }
             Some(known) if is_as_known(&known, &joining.node) => return Ok(known.id),
+            // For a known store, the replicated command decides.
             Some(_) => {}
             None => self.check_unknown_store(&joining, &mut earlier).await?,
         }

@@ -56,15 +56,16 @@ impl AddressBook for NodeBook {
     }
 
     fn membership(&self, node: NodeId) -> Membership {
-        match self.entity(node) {
-            Some(entity) if entity.state == NodeState::Removed => Membership::Removed,
-            // A node never gets another store or key, so for founders a copy cannot say anything else than the genesis.
-            known => match self.founders.membership(node) {
-                Membership::Unknown => {
-                    known.map_or(Membership::Unknown, |one| Membership::Member(one.store_id))
-                }
-                founder => founder,
-            },
+        let entity = self.entity(node);
+        // A node never gets another store or key, so for founders a copy cannot say anything else than the genesis.
+        let store = match (self.founders.membership(node), &entity) {
+            (Membership::Member(store), _) => store,
+            (_, Some(entity)) => entity.store_id,
+            (_, None) => return Membership::Unknown,
+        };
+        match entity.is_some_and(|entity| entity.state == NodeState::Removed) {
+            true => Membership::Removed(store),
+            false => Membership::Member(store),
         }
     }
 
@@ -156,6 +157,6 @@ mod tests {
         assert_eq!((identity(1), identity(2)), (founder, other));
         assert_eq!(book.address(NodeId(1)).as_deref(), Some("n9:1"), "nodes may move");
         cache.take_all(2, &[entity(1, NodeState::Removed)]).expect("valid");
-        assert_eq!(book.membership(NodeId(1)), Membership::Removed);
+        assert_eq!(book.membership(NodeId(1)), Membership::Removed(StoreId([1; 16])));
     }
 }

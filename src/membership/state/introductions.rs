@@ -1,33 +1,23 @@
-//! Introductions between nodes: what this node reports about itself, and what it checks before accepting anything from
-//! another one.
+//! Introductions between nodes: what this node reports about itself, and the admission of an authenticated peer.
 //!
-//! Owns the checks and the highest boot counters seen. Must never accept a store that was removed or rolled back, or a
-//! copy of a store that another process is using; nor trust anything that a node did not prove with its key.
+//! Admission rejects a store that was removed or rolled back, and a copy of a store that another process is using. It
+//! relies on the highest boot counter seen for each store, which is durable.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ledger_proto::convert::peers;
 use ledger_proto::internal::{PeerIdentity, Proof, Refusal, RefusalReason};
-use ledger_types::{NodeId, StoreId};
+use ledger_types::StoreId;
 
+use super::authentication::{AuthenticatedPeer, HandshakeSide};
 use super::live::{Introduction, Speaker};
-use super::{LocalNode, PeerState};
+use super::{LocalNode, PeerState, StandingState};
 use crate::membership::metrics::add;
-use crate::membership::promises::ClusterStanding;
 use crate::membership::proof::{Purpose, Statement};
 use crate::membership::record::{SeenBoots, boots_row};
 use crate::membership::record::{StateError, read_row};
 use crate::membership::services::{AddressBook, Membership, PROTOCOL_VERSION};
-
-/// Which side of the handshake made an introduction.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum HandshakeSide<'a> {
-    /// The node that connects to this one. Its proof covers a challenge that this process issued.
-    Request,
-    /// The node that this one connects to. Its proof covers this challenge.
-    Response(&'a [u8]),
-}
 
 impl PeerState {
     /// How this node introduces itself.
@@ -51,7 +41,7 @@ impl PeerState {
     }
 
     /// Identifies this process.
-    pub(crate) fn speaker(&self) -> Speaker {
+    pub(super) fn speaker(&self) -> Speaker {
         let LocalNode { store, boot_counter: boots, .. } = self.local;
         Speaker { store, boots, instance: self.instance }
     }
@@ -117,70 +107,48 @@ impl PeerState {
             reason: reason.into(),
             detail: detail.into(),
             cluster_id: peers::wire_cluster(cluster),
+            store_id: self.local.store.0.to_vec(),
             ..Refusal::default()
         }
     }
 
-    /// Checks that an introduction comes from a node of this cluster that was neither removed nor rolled back. `book`
-    /// provides what is known about its number.
-    pub(crate) fn check_peer(
+    /// Authenticates and admits a node that connects to this one. The refusal is signed if the node is authenticated.
+    pub(crate) fn check_introduction(
         &self,
         identity: Option<&PeerIdentity>,
-        side: HandshakeSide<'_>,
         book: &dyn AddressBook,
-    ) -> Result<(NodeId, Speaker), Refusal> {
-        let refuse = |reason, detail: &str| Err(self.refusal(reason, detail));
-        let Some(identity) = identity else {
-            return refuse(RefusalReason::Malformed, "the node does not say who it is");
-        };
-        let ClusterStanding::Member(own) = self.standing() else {
-            return refuse(RefusalReason::NotBootstrapped, "this node belongs to no cluster yet");
-        };
-        self.check_protocol(identity.protocol_version)?;
-        match peers::cluster("cluster_id", &identity.cluster_id) {
-            Ok(Some(cluster)) if cluster == own => {}
-            Ok(_) => {
-                let reason = RefusalReason::OtherCluster;
-                return refuse(reason, "the node belongs to another cluster or to none");
-            }
-            Err(error) => return refuse(RefusalReason::Malformed, &error.to_string()),
-        }
-        let store = self.parse_store(&identity.store_id)?;
-        let node = NodeId(identity.node_id);
-        if node == NodeId(0) || store == self.local.store {
-            return refuse(RefusalReason::Malformed, "the node is this one, or has no number");
-        }
-        let membership = book.membership(node);
-        if matches!(membership, Membership::Member(known) if known != store) {
-            let detail = "the directory knows that node with another store";
-            return refuse(RefusalReason::UnknownStore, detail);
-        }
-        self.check_proof(identity, side, book.public_key(node))?;
-        if membership == Membership::Removed {
-            return refuse(RefusalReason::Removed, "the node was taken out of the cluster");
-        }
-        let Ok(instance) = identity.instance_id.as_slice().try_into() else {
-            return refuse(RefusalReason::Malformed, "the process has no id of 16 bytes");
-        };
-        let boots = identity.boot_counter;
-        let seen = SeenBoots { boots, instance: Some(instance) };
-        self.check_boots(store, seen, false)?;
-        let speaker = Speaker { store, boots, instance };
-        // Unknown peers are not recorded, so that they cannot fill memory and disk. Neither is a process that has to
-        // wait: its boot counter would cause the rejection of the process that it waits for.
-        if membership != Membership::Unknown {
-            self.accept_process(speaker)?;
-            if book.address(node).as_deref() != Some(&identity.address) {
-                self.registry.moved(node, &identity.address);
-            }
-        }
-        Ok((node, speaker))
+    ) -> Result<AuthenticatedPeer, Refusal> {
+        let peer = self.authenticate(identity, HandshakeSide::Request, book)?;
+        self.admit(&peer, book).map_err(|refusal| self.sign_refusal(refusal, &peer))?;
+        Ok(peer)
     }
 
-    /// Accepts a process as the one that represents its store, unless another one does.
-    pub(crate) fn accept_process(&self, speaker: Speaker) -> Result<(), Refusal> {
-        let Speaker { store, boots, instance } = speaker;
-        match self.live.lock().introduce(speaker, Instant::now()) {
+    /// Authenticates and admits a node that answers an introduction with this challenge.
+    pub(crate) fn check_answer(
+        &self,
+        identity: &PeerIdentity,
+        challenge: &[u8],
+        book: &dyn AddressBook,
+    ) -> Result<AuthenticatedPeer, Refusal> {
+        let peer = self.authenticate(Some(identity), HandshakeSide::Response(challenge), book)?;
+        self.admit(&peer, book)?;
+        Ok(peer)
+    }
+
+    /// Admits a peer as the process that represents its store, and records its boot counter and address. Errors if its
+    /// node was removed, if its store was rolled back, or if another process represents the store.
+    pub(crate) fn admit(
+        &self,
+        peer: &AuthenticatedPeer,
+        book: &dyn AddressBook,
+    ) -> Result<(), Refusal> {
+        self.check_not_removed(peer, book)?;
+        let Speaker { store, boots, instance } = peer.speaker();
+        let seen = SeenBoots { boots, instance: Some(instance) };
+        self.check_boots(store, seen)?;
+        // A process that has to wait is not recorded: its boot counter would cause the rejection of the process that it
+        // waits for.
+        match self.live.lock().introduce(peer.speaker(), Instant::now()) {
             Introduction::Welcome => {}
             Introduction::Copy => return Err(self.copy_refusal(store)),
             Introduction::Wait => {
@@ -188,63 +156,44 @@ impl PeerState {
                 return Err(self.refusal(RefusalReason::StillAlive, detail));
             }
         }
-        self.check_boots(store, SeenBoots { boots, instance: Some(instance) }, true)
-    }
-
-    /// Checks the proof of an introduction with the key in the cluster metadata. An unknown peer is checked with the
-    /// key that it sends, and must also have the join secret.
-    fn check_proof(
-        &self,
-        identity: &PeerIdentity,
-        side: HandshakeSide<'_>,
-        known_key: Option<[u8; 32]>,
-    ) -> Result<(), Refusal> {
-        let proof = identity.proof.clone().unwrap_or_default();
-        let reported_key = peers::public_key("public_key", &identity.public_key);
-        let Some(key) = known_key.or(reported_key.ok()) else {
-            return Err(self.refusal(RefusalReason::Unproved, "the node does not tell its key"));
-        };
-        let (purpose, challenge, sender) = match side {
-            HandshakeSide::Request => {
-                self.check_fresh(&proof)?;
-                (Purpose::Introduce, &*proof.challenge, "node")
-            }
-            HandshakeSide::Response(challenge) => (Purpose::Answer, challenge, "answering node"),
-        };
-        let statement = Statement::new(purpose, self.local.store, challenge);
-        let statement = statement.with_identity(identity, "");
-        if !statement.is_signed(&key, &proof.signature) {
-            let detail = format!("the {sender} does not show that it holds its key");
-            return Err(self.refusal(RefusalReason::Unproved, detail));
+        self.compare_boots(store, seen, self.record_boots(peer))?;
+        if book.address(peer.node()).as_deref() != Some(peer.address()) {
+            self.registry.moved(peer.node(), peer.address());
         }
-        match known_key {
-            Some(_) => Ok(()),
-            None => self.check_join_secret(&statement, &proof),
-        }
+        Ok(())
     }
 
-    /// Records an open stream of a process that introduced itself, until the returned value is dropped.
-    pub(crate) fn open_stream(self: &Arc<PeerState>, speaker: Speaker) -> OpenStream {
-        self.live.lock().open(speaker);
-        OpenStream { state: self.clone(), speaker }
+    /// Records an open stream of an admitted peer, until the returned value is dropped.
+    pub(crate) fn open_stream(self: &Arc<PeerState>, peer: &AuthenticatedPeer) -> OpenStream {
+        self.live.lock().open(peer.speaker());
+        self.arrived(peer.node());
+        OpenStream { state: self.clone(), speaker: peer.speaker() }
     }
 
-    /// Records that a process that introduced itself is still alive. Errors if another process represents its store by
-    /// now, or if its node was removed from the cluster.
+    /// Records that an admitted peer is still alive. Errors if another process represents its store by now, or if its
+    /// node was removed from the cluster.
     pub(crate) fn check_still(
         &self,
-        node: NodeId,
-        speaker: Speaker,
+        peer: &AuthenticatedPeer,
         book: &dyn AddressBook,
     ) -> Result<(), Refusal> {
-        if book.membership(node) == Membership::Removed {
+        self.check_not_removed(peer, book)?;
+        match self.live.lock().hear(peer.speaker(), Instant::now()) {
+            true => Ok(()),
+            false => Err(self.copy_refusal(peer.store())),
+        }
+    }
+
+    fn check_not_removed(
+        &self,
+        peer: &AuthenticatedPeer,
+        book: &dyn AddressBook,
+    ) -> Result<(), Refusal> {
+        if matches!(book.membership(peer.node()), Membership::Removed(_)) {
             let detail = "the node was taken out of the cluster";
             return Err(self.refusal(RefusalReason::Removed, detail));
         }
-        match self.live.lock().hear(speaker, Instant::now()) {
-            true => Ok(()),
-            false => Err(self.copy_refusal(speaker.store)),
-        }
+        Ok(())
     }
 
     /// How long this node has heard nothing from a store; measured from its own start if it never did.
@@ -271,16 +220,20 @@ impl PeerState {
         read.map_err(|error| self.refusal(RefusalReason::Malformed, error.to_string()))
     }
 
-    /// Checks that a store's boot counter has not gone back, and that no two processes share one. With `remember`, a
-    /// higher counter is durable before this returns. Unknown peers are not remembered: they could fill the store.
-    pub(crate) fn check_boots(
+    /// Checks that a store's boot counter has not gone back, and that no two processes share one. Records nothing.
+    pub(crate) fn check_boots(&self, store: StoreId, seen: SeenBoots) -> Result<(), Refusal> {
+        let known = self.highest_boots(&self.inner.lock(), store);
+        self.compare_boots(store, seen, known)
+    }
+
+    fn compare_boots(
         &self,
         store: StoreId,
         seen: SeenBoots,
-        remember: bool,
+        known: Result<SeenBoots, StateError>,
     ) -> Result<(), Refusal> {
         let boots = seen.boots;
-        let known = match self.highest_boots(store, seen, remember) {
+        let known = match known {
             Ok(known) => known,
             Err(error) => {
                 let detail = format!("this node's store failed: {error}");
@@ -303,27 +256,28 @@ impl PeerState {
 
     fn highest_boots(
         &self,
+        inner: &StandingState,
         store: StoreId,
-        seen: SeenBoots,
-        remember: bool,
     ) -> Result<SeenBoots, StateError> {
-        let mut inner = self.inner.lock();
-        let row = boots_row(store);
-        let known = match inner.boots.get(&store) {
-            Some(known) => *known,
-            None => {
-                let read = read_row(&*self.rows, &row, "boot counter", SeenBoots::decode)?;
-                read.unwrap_or_default()
-            }
-        };
-        if remember {
-            let is_first = seen.boots == known.boots && known.instance.is_none();
-            let newest = if seen.boots > known.boots || is_first { seen } else { known };
-            if newest != known {
-                self.put(&row, &newest.encode())?;
-            }
-            inner.boots.insert(store, newest);
+        if let Some(known) = inner.boots.get(&store) {
+            return Ok(*known);
         }
+        let read = read_row(&*self.rows, &boots_row(store), "boot counter", SeenBoots::decode)?;
+        Ok(read.unwrap_or_default())
+    }
+
+    /// Makes the peer's boot counter durable if it is the highest of its store. Returns the previous highest one.
+    fn record_boots(&self, peer: &AuthenticatedPeer) -> Result<SeenBoots, StateError> {
+        let Speaker { store, boots, instance } = peer.speaker();
+        let seen = SeenBoots { boots, instance: Some(instance) };
+        let mut inner = self.inner.lock();
+        let known = self.highest_boots(&inner, store)?;
+        let is_first = boots == known.boots && known.instance.is_none();
+        let newest = if boots > known.boots || is_first { seen } else { known };
+        if newest != known {
+            self.put(&boots_row(store), &newest.encode())?;
+        }
+        inner.boots.insert(store, newest);
         Ok(known)
     }
 }

@@ -39,14 +39,6 @@ pub(crate) struct Speaker {
     pub(crate) instance: [u8; 16],
 }
 
-impl Speaker {
-    /// The process that a message names, if it names one.
-    pub(crate) fn of(store: &[u8], boots: u64, instance: &[u8]) -> Option<Speaker> {
-        let instance = instance.try_into().ok()?;
-        Some(Speaker { store: StoreId::from_slice(store)?, boots, instance })
-    }
-}
-
 struct HeardStore {
     speaker: Speaker,
     at: Instant,
@@ -127,9 +119,7 @@ impl LiveStores {
                 known.at = now;
                 true
             }
-            Some(_) => false,
-            // An unknown peer: its introduction was not recorded.
-            None => true,
+            _ => false,
         }
     }
 
@@ -207,7 +197,7 @@ mod tests {
         let mut live = LiveStores::new(begin);
         let later = begin + Duration::from_secs(4);
         assert_eq!(live.silent_for(STORE, later), Duration::from_secs(4));
-        assert!(live.hear(speaker(3, 1), later), "an unknown peer is not remembered");
+        assert!(!live.hear(speaker(3, 1), later), "it has not introduced itself");
         assert_eq!(live.silent_for(STORE, later), Duration::from_secs(4));
         assert_eq!(live.introduce(speaker(3, 1), later), Introduction::Welcome);
         assert_eq!(live.silent_for(STORE, later), Duration::ZERO);

@@ -88,11 +88,17 @@ impl PeerState {
 
     /// The statement that the proof of a join request to this node must cover.
     pub(crate) fn join_statement(&self, request: &JoinRequest, proof: &Proof) -> Statement {
+        let statement = Statement::new(Purpose::Join, self.local.store, &proof.challenge);
+        statement.with_identity(&self.join_identity(request), &request.zone)
+    }
+
+    /// The identity that a join request claims.
+    pub(super) fn join_identity(&self, request: &JoinRequest) -> PeerIdentity {
         let cluster = match self.standing() {
             ClusterStanding::Member(cluster) => cluster,
             ClusterStanding::Alone | ClusterStanding::Promised(_) => ClusterId::default(),
         };
-        let identity = PeerIdentity {
+        PeerIdentity {
             cluster_id: peers::wire_cluster(Some(cluster)),
             store_id: request.store_id.clone(),
             name: request.name.clone(),
@@ -102,8 +108,6 @@ impl PeerState {
             instance_id: request.instance_id.clone(),
             public_key: request.public_key.clone(),
             ..PeerIdentity::default()
-        };
-        let statement = Statement::new(Purpose::Join, self.local.store, &proof.challenge);
-        statement.with_identity(&identity, &request.zone)
+        }
     }
 }

@@ -10,6 +10,7 @@ use ledger_proto::internal::{Refusal, RefusalReason};
 use ledger_types::StoreId;
 
 use super::PeerState;
+use super::authentication::AuthenticatedPeer;
 use super::live::{DOUBT_GAP_MAX, DOUBT_TIME_MAX, Speaker};
 use crate::membership::promises::ClusterStanding;
 use crate::membership::proof::{Purpose, Statement};
@@ -104,8 +105,13 @@ impl PeerState {
             .with(&refusal.reason.to_be_bytes())
     }
 
-    /// Signs a refusal for one process.
-    pub(crate) fn sign_refusal(&self, mut refusal: Refusal, refused: Speaker) -> Refusal {
+    /// Signs a refusal for one process. It must be authenticated: a signature for a claimed identity could be relayed to
+    /// the real one and stop it.
+    pub(crate) fn sign_refusal(&self, refusal: Refusal, refused: &AuthenticatedPeer) -> Refusal {
+        self.sign_refusal_of(refusal, refused.speaker())
+    }
+
+    pub(super) fn sign_refusal_of(&self, mut refusal: Refusal, refused: Speaker) -> Refusal {
         refusal.store_id = self.local.store.0.to_vec();
         let statement = PeerState::refusal_statement(&refusal, refused);
         refusal.signature = self.local.credentials.sign(&statement);
@@ -148,10 +154,10 @@ impl PeerState {
     }
 
     /// Records that a node has accepted this one.
-    pub(crate) fn accepted_by(&self, store: StoreId) {
+    pub(crate) fn accepted_by(&self, peer: &AuthenticatedPeer) {
         let voters = self.voters();
         let mut rejections = self.rejections.lock();
-        if rejections.withdraw(store) {
+        if rejections.withdraw(peer.store()) {
             self.metrics.set_rejecting_voters(rejections.count(&voters));
         }
     }

@@ -1,7 +1,8 @@
 //! Tests over loopback with stores that must be rejected: removed, rolled back or copied.
 
+use ledger_proof::NodeKey;
 use ledger_proof::system_entity::{NodeEntity, NodeState};
-use ledger_proto::internal::{PeerIdentity, Refusal, RefusalReason};
+use ledger_proto::internal::{PeerIdentity, Refusal, RefusalReason, join_response};
 use ledger_shard::{Lane, Outbox};
 
 use super::*;
@@ -59,7 +60,7 @@ async fn a_copy_stays_out_when_its_original_is_gone_and_the_others_were_started_
     let reason = |state: &PeerState| {
         let to = (second.state.local().store, &*again.draw_challenge());
         let identity = state.prove(state.identity(), Purpose::Introduce, to);
-        let checked = again.check_peer(Some(&identity), HandshakeSide::Request, &*second.book);
+        let checked = again.check_introduction(Some(&identity), &*second.book);
         checked.err().map(|refusal| refusal.reason())
     };
     assert_eq!(reason(&twin), Some(RefusalReason::RolledBack));
@@ -96,7 +97,7 @@ fn turn_away(by: &TestNode, refused: &PeerState, reason: RefusalReason, cluster:
     let cluster_id = vec![cluster; 16];
     let detail = "so it says".to_owned();
     let refusal = Refusal { reason: reason.into(), detail, cluster_id, ..Refusal::default() };
-    by.state.sign_refusal(refusal, refused.speaker())
+    by.state.sign_refusal_of(refusal, refused.speaker())
 }
 
 #[tokio::test]
@@ -122,7 +123,9 @@ async fn one_voter_of_three_ends_no_node_and_two_do() {
     first.state.turned_away(&removed(&no_voter));
     assert_eq!((first.state.fault(), reported()), (None, 1));
 
-    first.state.accepted_by(second.state.local().store);
+    let introduced = introduction(&first, &second.state, |_| ()).await;
+    let peer = first.state.check_introduction(Some(&introduced), &*first.book).expect("a member");
+    first.state.accepted_by(&peer);
     assert_eq!(reported(), 0, "it was let in again");
     first.state.turned_away(&removed(&third));
     assert_eq!(first.state.fault(), None);
@@ -151,13 +154,52 @@ async fn nobody_is_introduced_by_another() {
     assert_eq!((first.state.fault(), second.state.fault()), (None, None));
 }
 
+/// A process that claims the node's store, with a high boot counter, another address and a key made from this seed.
+fn impostor(node: &TestNode, seed: u8) -> Arc<PeerState> {
+    let local = LocalNode {
+        credentials: Credentials::new(Arc::new(NodeKey::from_seed(&[seed; 32])), None),
+        boot_counter: 1 << 40,
+        address: "127.0.0.1:1".to_owned(),
+        ..node.state.local().clone()
+    };
+    PeerState::open(node.rows.copy(), local).expect("opens")
+}
+
+#[tokio::test]
+async fn join_signed_with_unregistered_key_changes_nothing() {
+    let (first, second) = pair().await;
+    let writes = second.rows.writes();
+    let to = (second.state.local().store, &*second.state.draw_challenge());
+    let request = impostor(&first, 99).join_request(ClusterId([0xcc; 16]), to);
+    let answer = second.client().await.join(request).await.expect("answers").into_inner().answer;
+    assert_eq!(second.rows.writes(), writes, "no boot counter is stored");
+    let Some(join_response::Answer::Refusal(refusal)) = answer else { panic!("{answer:?}") };
+    assert_eq!(refusal.reason(), RefusalReason::Unproved);
+    assert_eq!(second.directory.joined(), []);
+    assert_eq!(second.state.registry().new_address(NodeId(1)), None);
+    assert_eq!(hello(&second, &copy(&first, 2)).await, None, "the real node restarts");
+}
+
+#[tokio::test]
+async fn refusal_is_not_signed_for_a_store_that_the_sender_only_claims() {
+    let (first, second) = pair().await;
+    // A removed node still has its key, and has seen the identities of running processes.
+    second.book.set(NodeId(3), "127.0.0.1:1", Membership::Removed(StoreId([3; 16])));
+    let victim = PeerIdentity { node_id: 3, ..first.state.identity() };
+    let claimed = introduction(&second, &impostor(&first, 3), |own| *own = victim).await;
+    let refusal = second.state.check_introduction(Some(&claimed), &*second.book).unwrap_err();
+    first.state.turned_away(&refusal);
+    assert_eq!(first.state.fault(), None, "a relayed refusal does not stop the victim");
+    assert!(refusal.signature.is_empty());
+}
+
 #[tokio::test]
 async fn a_node_that_is_removed_stops_in_the_middle_of_its_stream() {
     let (first, second) = pair().await;
     let outbound = first.transport(&first.state, limits());
     outbound.send(vec![message(1, Lane::Data, 1)]);
     second.sink.wait("the stream is open", |sink| sink.messages.lock().len() == 1).await;
-    second.book.set(NodeId(1), &first.address, Membership::Removed);
+    second.book.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
     outbound.send(vec![message(2, Lane::Data, 1)]);
     let fault = stops(&first.state).await;
     assert!(matches!(fault, StateError::Removed { .. }), "{fault:?}");
@@ -179,7 +221,7 @@ async fn only_what_members_of_its_own_cluster_say_stops_a_node() {
     assert_eq!(first.state.fault(), None);
 
     // Distrusting the other node is no reason to stop either.
-    first.book.set(NodeId(2), &second.address, Membership::Removed);
+    first.book.set(NodeId(2), &second.address, Membership::Removed(second.state.local().store));
     let outbound = first.transport(&first.state, limits());
     outbound.send(vec![message(1, Lane::Data, 1)]);
     let reported = |sink: &TestSink| sink.unreachable.lock().contains(&NodeId(2));

@@ -152,7 +152,7 @@ async fn join_uninvited(on: &Victim) -> Result<(), Broken> {
 /// Asks about vaults that do not exist, and waits until all questions have ended.
 async fn ask_much(on: &Victim) -> Result<(), Broken> {
     let node = Node::from(ELSEWHERE, &on.grpc.to_string());
-    let mut asking = ask_about_nothing(&node, FEW as u64).await?;
+    let mut asking = ask_about_nothing(&node, &Default::default(), FEW as u64).await?;
     while asking.join_next().await.is_some() {}
     Ok(())
 }

@@ -1,0 +1,183 @@
+//! Authentication of peers by their registered keys.
+//!
+//! This module is the only place that constructs an [`AuthenticatedPeer`]. Everything that records state about a peer
+//! (boot counter, liveness, address, open streams), signs a refusal for it, or accepts its Raft messages takes that
+//! type, so it cannot be called with what a message merely claims.
+//!
+//! The key in a message never authenticates a member. It only lets an unknown node that has the join secret trigger a
+//! lookup of its ID at other members.
+
+use std::time::Instant;
+
+use ledger_proto::convert::peers;
+use ledger_proto::internal::{JoinRequest, PeerIdentity, Proof, Refusal, RefusalReason};
+use ledger_types::{NodeId, StoreId};
+
+use super::PeerState;
+use super::live::Speaker;
+use crate::membership::promises::ClusterStanding;
+use crate::membership::proof::{Purpose, Statement};
+use crate::membership::services::{AddressBook, Membership};
+
+/// Which side of the handshake made an introduction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum HandshakeSide<'a> {
+    /// The node that connects to this one. Its proof covers a challenge that this process issued.
+    Request,
+    /// The node that this one connects to. Its proof covers this challenge.
+    Response(&'a [u8]),
+}
+
+/// A process that has signed a fresh challenge with the key registered for its node and store. The node may have been
+/// removed since, and the process may run on a copy of the store: [`PeerState::admit`] checks that.
+#[derive(Clone, Debug)]
+pub(crate) struct AuthenticatedPeer {
+    node: NodeId,
+    speaker: Speaker,
+    address: String,
+}
+
+impl AuthenticatedPeer {
+    pub(crate) fn node(&self) -> NodeId {
+        self.node
+    }
+
+    pub(crate) fn store(&self) -> StoreId {
+        self.speaker.store
+    }
+
+    pub(super) fn speaker(&self) -> Speaker {
+        self.speaker
+    }
+
+    /// The address that the peer advertises, host:port.
+    pub(super) fn address(&self) -> &str {
+        &self.address
+    }
+}
+
+impl PeerState {
+    /// Authenticates the sender of an introduction. A node that `book` does not know is refused with a retryable reason.
+    pub(super) fn authenticate(
+        &self,
+        identity: Option<&PeerIdentity>,
+        side: HandshakeSide<'_>,
+        book: &dyn AddressBook,
+    ) -> Result<AuthenticatedPeer, Refusal> {
+        let Some(identity) = identity else {
+            return Err(self.refusal(RefusalReason::Malformed, "the node does not say who it is"));
+        };
+        self.check_cluster(identity)?;
+        let proof = identity.proof.clone().unwrap_or_default();
+        let (purpose, challenge) = match side {
+            HandshakeSide::Request => (Purpose::Introduce, &*proof.challenge),
+            HandshakeSide::Response(challenge) => (Purpose::Answer, challenge),
+        };
+        let statement = Statement::new(purpose, self.local.store, challenge);
+        let statement = statement.with_identity(identity, "");
+        let key = self.registered_key(identity, book)?;
+        if side == HandshakeSide::Request {
+            self.check_fresh(&proof)?;
+        }
+        if let Some(key) = key {
+            return self.verify(identity, &statement, &proof, &key);
+        }
+        if side == HandshakeSide::Request {
+            self.request_lookup(identity, &statement, &proof)?;
+        }
+        let detail = format!("node {} is not known to this node yet", identity.node_id);
+        Err(self.refusal(RefusalReason::Unspecified, detail))
+    }
+
+    /// Authenticates the sender of a join request that names a registered node. `None` if `book` does not know the
+    /// node; the leader of `_system` then decides by the store ID and the join secret.
+    pub(crate) fn authenticate_join(
+        &self,
+        request: &JoinRequest,
+        book: &dyn AddressBook,
+    ) -> Result<Option<AuthenticatedPeer>, Refusal> {
+        if book.membership(NodeId(request.node_id)) == Membership::Unknown {
+            return Ok(None);
+        }
+        let identity = self.join_identity(request);
+        let Some(key) = self.registered_key(&identity, book)? else { return Ok(None) };
+        let proof = request.proof.clone().unwrap_or_default();
+        self.check_fresh(&proof)?;
+        self.verify(&identity, &self.join_statement(request, &proof), &proof, &key).map(Some)
+    }
+
+    /// Checks that the sender uses this node's protocol version and claims to be in its cluster.
+    fn check_cluster(&self, identity: &PeerIdentity) -> Result<(), Refusal> {
+        let refuse = |reason, detail: &str| Err(self.refusal(reason, detail));
+        let ClusterStanding::Member(own) = self.standing() else {
+            return refuse(RefusalReason::NotBootstrapped, "this node belongs to no cluster yet");
+        };
+        self.check_protocol(identity.protocol_version)?;
+        match peers::cluster("cluster_id", &identity.cluster_id) {
+            Ok(Some(cluster)) if cluster == own => Ok(()),
+            Ok(_) => {
+                let detail = "the node belongs to another cluster or to none";
+                refuse(RefusalReason::OtherCluster, detail)
+            }
+            Err(error) => refuse(RefusalReason::Malformed, &error.to_string()),
+        }
+    }
+
+    /// The key registered for the claimed node; `None` if the node is unknown. Errors if it has another store.
+    fn registered_key(
+        &self,
+        identity: &PeerIdentity,
+        book: &dyn AddressBook,
+    ) -> Result<Option<[u8; 32]>, Refusal> {
+        let (node, store) = (NodeId(identity.node_id), self.parse_store(&identity.store_id)?);
+        if node == NodeId(0) || store == self.local.store {
+            let detail = "the node is this one, or has no number";
+            return Err(self.refusal(RefusalReason::Malformed, detail));
+        }
+        match book.membership(node) {
+            Membership::Unknown => Ok(None),
+            Membership::Member(known) | Membership::Removed(known) if known == store => {
+                Ok(book.public_key(node))
+            }
+            Membership::Member(_) | Membership::Removed(_) => {
+                let detail = "the directory knows that node with another store";
+                Err(self.refusal(RefusalReason::UnknownStore, detail))
+            }
+        }
+    }
+
+    fn verify(
+        &self,
+        identity: &PeerIdentity,
+        statement: &Statement,
+        proof: &Proof,
+        registered_key: &[u8; 32],
+    ) -> Result<AuthenticatedPeer, Refusal> {
+        if !statement.is_signed(registered_key, &proof.signature) {
+            let detail = "the signature does not match the node's registered key";
+            return Err(self.refusal(RefusalReason::Unproved, detail));
+        }
+        let Ok(instance) = identity.instance_id.as_slice().try_into() else {
+            return Err(self.refusal(RefusalReason::Malformed, "the process has no id of 16 bytes"));
+        };
+        let (store, boots) = (self.parse_store(&identity.store_id)?, identity.boot_counter);
+        Ok(AuthenticatedPeer {
+            node: NodeId(identity.node_id),
+            speaker: Speaker { store, boots, instance },
+            address: identity.address.clone(),
+        })
+    }
+
+    /// Queues a lookup of an unknown node at other members: it may have joined while this node was away. Only the node
+    /// ID is kept, in a bounded queue.
+    fn request_lookup(
+        &self,
+        identity: &PeerIdentity,
+        statement: &Statement,
+        proof: &Proof,
+    ) -> Result<(), Refusal> {
+        self.check_join_secret(statement, proof)?;
+        self.registry.note(NodeId(identity.node_id), Instant::now());
+        Ok(())
+    }
+}
