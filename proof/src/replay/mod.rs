@@ -197,9 +197,10 @@ impl Replay {
         if header.is_recovery() {
             return;
         }
-        // One entry creates at most one block of a vault, but it may also have created the vault's genesis.
-        let least_index = before.index + u64::from(before.height > 0);
-        let is_after = header.term >= before.term && header.index >= least_index;
+        // The writes of one entry form one block, which may follow a genesis or a recovery of the same entry.
+        let may_share = before.height == 0 || before.is_recovery();
+        let is_later = header.index > before.index || may_share && header.index == before.index;
+        let is_after = header.term >= before.term && is_later;
         if header.shard == before.shard && !is_after {
             let before = (before.term, before.index);
             let found = (header.term, header.index);

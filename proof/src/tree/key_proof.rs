@@ -147,7 +147,7 @@ impl StateTree {
     /// nothing and is a fault: every vault has its descriptor.
     pub fn prove(&mut self, key: &[u8], store: &dyn TreeStore) -> Result<KeyProof, ReadFault> {
         self.rehash();
-        self.generation += 1;
+        self.next_generation();
         let terminal = self.descend(key, store, RowsAt::TreeState)?;
         let leaf = terminal.ok_or(ReadFault::corrupt("the state tree has no leaves"))?;
         let leaf_key = self.leaves[leaf].to_vec();

@@ -53,7 +53,7 @@ impl StateTree {
             return Ok(None);
         }
         self.rehash();
-        self.generation += 1;
+        self.next_generation();
         let state_root = self.root_hash;
         self.descend_to(&first.key, store)?;
         if kept.is_none() && !has_more {

@@ -130,7 +130,7 @@ impl StateTree {
         keys: &[K],
         store: &dyn TreeStore,
     ) -> Result<(), ReadFault> {
-        self.generation += 1;
+        self.next_generation();
         let mut keys: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
         keys.sort_unstable();
         keys.dedup();

@@ -216,7 +216,7 @@ impl StateTree {
         changes: &[(K, Option<Digest>)],
         store: &dyn TreeStore,
     ) -> Result<(), ReadFault> {
-        self.generation += 1;
+        self.next_generation();
         for changes in changes.chunks(KEYS_SIDE_BY_SIDE) {
             self.fetch(changes.iter().map(|(key, _)| key.as_ref()));
             for (key, record_hash) in changes {
@@ -224,6 +224,12 @@ impl StateTree {
             }
         }
         Ok(())
+    }
+
+    /// Begins a use of the tree. The counter wraps within weeks on a busy vault, which only disturbs the order of
+    /// evictions.
+    fn next_generation(&mut self) {
+        self.generation = self.generation.wrapping_add(1);
     }
 
     /// Prefetches the loaded parts of the paths to these keys into the CPU caches, and changes nothing. All lookups

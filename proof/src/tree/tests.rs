@@ -449,3 +449,11 @@ fn a_tree_can_move_to_another_thread() {
     fn assert_send<T: Send>() {}
     assert_send::<StateTree>();
 }
+
+#[test]
+fn generation_counter_wraps() {
+    let mut tree = StateTree::empty();
+    tree.generation = u32::MAX;
+    tree.apply(&[(b"key", Some(Digest([1; 32])))], &Rows::default()).unwrap();
+    assert_eq!(tree.root(), hash::state_leaf(b"key", &Digest([1; 32])));
+}
