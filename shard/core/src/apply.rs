@@ -6,16 +6,30 @@
 //! execute them vault by vault. Must never read anything but rows and entries: every replica gets the same result from
 //! the same log. Nor may it read a command's body, which it passes to the command's own file.
 
+// A panic here stops every replica of a shard, at every start (decision 0057).
+#![cfg_attr(
+    not(test),
+    deny(
+        clippy::arithmetic_side_effects,
+        clippy::cast_possible_truncation,
+        clippy::expect_used,
+        clippy::indexing_slicing,
+        clippy::panic,
+        clippy::unreachable
+    )
+)]
+
 pub(crate) mod block;
 mod flush;
 pub(crate) mod genesis;
 pub(crate) mod operations;
 pub(crate) mod output;
 mod prove;
+mod sessions;
 pub(crate) mod vault_state;
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use ledger_proof::{EntryPosition, ReadFault};
@@ -92,9 +106,9 @@ impl Applier {
             }
             load_rows(&mut work, view)?;
         }
-        for shard in share_out(&mut self.shards, plans, &mut work, view)? {
+        for (shard, row) in share_out(&mut self.shards, plans, &mut work, view)? {
             let (family, key) = (Family::Vaults, shard_row_key(shard));
-            output.rows.push(RowWrite { family, key, value: Some(self.shards[&shard].encode()) });
+            output.rows.push(RowWrite { family, key, value: Some(row) });
         }
         for (&vault, work) in &mut work {
             if let Some(state) = self.cache.take(vault) {
@@ -108,6 +122,11 @@ impl Applier {
 
     /// Applies every vault's parts, in parallel if there are enough, and collects the output in an order that does not
     /// depend on the threads.
+    #[expect(
+        clippy::expect_used,
+        clippy::indexing_slicing,
+        reason = "job numbers are those of the slots, and only a panic poisons a lock"
+    )]
     fn run_all(
         &mut self,
         work: Work,
@@ -200,13 +219,13 @@ impl JobRunner for SerialRunner {
 /// Commands in a batch below which its vaults are applied sequentially: parallel jobs would cost more than they save.
 const COMMANDS_TO_SHARE_MIN: usize = 32;
 
-/// A decoded entry: its commands by vault, in order of first mention.
+/// A decoded entry: its commands by vault.
 struct PlannedEntry {
     index: u64,
     term: u64,
     time_ns: u64,
     rules: Rules,
-    parts: Vec<(VaultRef, Vec<PlannedCommand>)>,
+    parts: BTreeMap<VaultRef, Vec<PlannedCommand>>,
     /// The shard's members from this entry on, if it changes them.
     members: Option<MembershipUpdate>,
 }
@@ -248,30 +267,29 @@ impl VaultWork {
 
 type Work = BTreeMap<VaultRef, VaultWork>;
 
-/// Distributes the entries' commands to their vaults and updates the shards' rows. Returns the shards.
+/// Distributes the entries' commands to their vaults and updates the shards' rows. Returns the encoded rows.
 fn share_out(
     shards: &mut BTreeMap<ShardId, ShardRow>,
     plans: Vec<(ShardId, Vec<PlannedEntry>)>,
     work: &mut Work,
     view: &dyn StateView,
-) -> Result<BTreeSet<ShardId>, ApplyFault> {
-    let mut touched = BTreeSet::new();
-    let mut ordinal = 0;
+) -> Result<BTreeMap<ShardId, Vec<u8>>, ApplyFault> {
+    let mut touched = BTreeMap::new();
+    let mut ordinals = 0..;
     for (shard, entries) in plans {
         let row = shard_row(shards, shard, view)?;
-        for entry in entries {
+        for (entry, ordinal) in entries.into_iter().zip(&mut ordinals) {
             let is_replay = entry.index <= row.applied_index;
-            if !is_replay && entry.index != row.applied_index + 1 {
+            if !is_replay && row.applied_index.checked_add(1) != Some(entry.index) {
                 let (applied, found) = (row.applied_index, entry.index);
                 return Err(ApplyFault::Gap { shard, applied, found });
             }
             let PlannedEntry { index, term, time_ns, rules, parts, members } = entry;
             let position = EntryPosition { shard: shard.0, term, index, timestamp_ns: time_ns };
             for (vault, commands) in parts {
-                let work = work.get_mut(&vault).expect("planning made work for each vault");
+                let work = work.entry(vault).or_insert_with(|| VaultWork::new(vault));
                 work.parts.push(Part { ordinal, shard, position, rules, is_replay, commands });
             }
-            ordinal += 1;
             if !is_replay {
                 (row.applied_index, row.applied_term) = (index, term);
                 if let Some(members) = members {
@@ -280,7 +298,7 @@ fn share_out(
                 }
             }
         }
-        touched.insert(shard);
+        touched.insert(shard, row.encode());
     }
     Ok(touched)
 }
@@ -350,7 +368,7 @@ fn plan(
         term,
         time_ns: 0,
         rules: Rules::default(),
-        parts: Vec::new(),
+        parts: BTreeMap::new(),
         members,
     };
     if *kind != EntryKind::Normal {
@@ -365,8 +383,7 @@ fn plan(
     if data.feature_level > known_level {
         return Err(ApplyFault::FeatureLevel { shard, index, level: data.feature_level });
     }
-    let mut parts: Vec<(VaultRef, Vec<PlannedCommand>)> = Vec::new();
-    let mut places = BTreeMap::new();
+    let mut parts: BTreeMap<VaultRef, Vec<PlannedCommand>> = BTreeMap::new();
     for (position, command) in (0u32..).zip(&data.commands) {
         let vault = command.vault;
         let batch = &mut work.entry(vault).or_insert_with(|| VaultWork::new(vault)).batch;
@@ -374,12 +391,12 @@ fn plan(
             return Err(ApplyFault::UnknownCommand { shard, index, kind: command.kind });
         };
         let prepared = kind.prepare(command.body, batch).map_err(decode)?;
-        let place = *places.entry(vault).or_insert_with(|| {
-            parts.push((vault, Vec::new()));
-            parts.len() - 1
-        });
         let owner_epoch = command.owner_epoch;
-        parts[place].1.push(PlannedCommand { position, owner_epoch, command: prepared });
+        parts.entry(vault).or_default().push(PlannedCommand {
+            position,
+            owner_epoch,
+            command: prepared,
+        });
     }
     let (time_ns, rules) = (data.time_ns, Rules::of(&data));
     Ok(PlannedEntry { index, term, time_ns, rules, parts, members: None })
@@ -418,8 +435,7 @@ fn leave_out_answered(
     }
     stays.retain(|_, stays| !*stays);
     for &vault in stays.keys() {
-        work.get_mut(&vault).expect("planning made work for each vault").batch =
-            VaultBatch::new(vault);
+        work.insert(vault, VaultWork::new(vault));
     }
     Ok(!stays.is_empty())
 }

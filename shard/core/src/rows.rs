@@ -33,12 +33,12 @@ pub use crate::entry::{
     raft_hard_state_key, raft_local_key, raft_shard_range,
 };
 pub use ledger_proof::transaction::RECORD_LEN;
+pub(crate) use vaults::{MEMBERS_MAX, read_retention_blocks, stored_vault_row};
 pub use vaults::{
     OwnedRow, OwnedState, ShardRow, VaultRow, VaultStatus, owned_row_key, owned_rows_range,
     shard_row_key, shard_rows_range, split_owned_row_key, split_shard_row_key, split_vault_row_key,
     stored_row, vault_row_key, vault_rows_range,
 };
-pub(crate) use vaults::{read_retention_blocks, stored_vault_row};
 
 /// Ends an escaped key.
 const KEY_END: [u8; 2] = [0x00, 0x01];

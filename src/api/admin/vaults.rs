@@ -145,6 +145,8 @@ fn refused(refusal: SystemRefusal) -> Failure {
         SystemRefusal::NoGrant | SystemRefusal::NoAdmin | SystemRefusal::TooManyGrants { .. } => {
             Failure::AccessRefused(refusal.to_string())
         }
+        SystemRefusal::LogEpochTooHigh { .. } => Failure::field("log_epoch", refusal.to_string()),
+        SystemRefusal::TooManyChanges { .. } => Failure::field("request", refusal.to_string()),
         SystemRefusal::IdsExhausted => Failure::Internal("no id is left"),
         _ => Failure::not_ready(refusal.to_string()),
     }

@@ -22,6 +22,7 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::write::sequence_exhausted;
 use super::write::{command_body, place_for_write};
 use super::write_stream::idle_time;
 use crate::api::service::Api;
@@ -85,7 +86,7 @@ impl Api {
                     client,
                     durable,
                     reported: None,
-                    next: durable + 1,
+                    next: durable.checked_add(1).ok_or_else(sequence_exhausted)?,
                     height: 0,
                     in_flight: VecDeque::new(),
                     window: Window::of(&extensions),
@@ -228,7 +229,7 @@ impl Import {
         call.propose_then(self.owner, CommandKind::Write, &body, completed)?;
         self.in_flight.push_back(InFlightChunk { number, bytes, outcome, deadline });
         self.window.take(bytes);
-        self.next = number + 1;
+        self.next = number.saturating_add(1);
         Ok(count)
     }
 
@@ -256,6 +257,9 @@ impl Import {
             CommandResult::Write(WriteResult::SequenceDuplicate { .. }) => {}
             CommandResult::Write(WriteResult::ContractMixed { last, .. }) => {
                 return Err(Failure::ContractMixed { contract: "idempotency_key", last });
+            }
+            CommandResult::Write(WriteResult::SequenceExhausted) => {
+                return Err(sequence_exhausted());
             }
             // The previous chunk was not applied and reports why.
             CommandResult::Write(WriteResult::SequenceGap { .. }) => {

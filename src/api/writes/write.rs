@@ -170,6 +170,7 @@ pub(crate) fn answer_of(
             };
             return Err(Failure::ContractMixed { contract, last });
         }
+        WriteResult::SequenceExhausted => return Err(sequence_exhausted()),
         refused => v1::write_response::Result::Error(error_of(refused)),
     };
     Ok(v1::WriteResponse { result: Some(result) })
@@ -205,6 +206,10 @@ fn success_of(
     Ok(success)
 }
 
+pub(super) fn sequence_exhausted() -> Failure {
+    Failure::field("client_id", "has no sequence number left in this vault; use another ID")
+}
+
 /// The error for a write that had no effect of its own. Must not be called for one that committed.
 fn error_of(result: WriteResult) -> v1::WriteError {
     let mut error = v1::WriteError::default();
@@ -232,7 +237,9 @@ fn error_of(result: WriteResult) -> v1::WriteError {
             let message = format!("sequences up to {last} are committed");
             (v1::WriteErrorCode::AlreadyCommitted, message)
         }
-        WriteResult::Committed(_) | WriteResult::ContractMixed { .. } => {
+        WriteResult::Committed(_)
+        | WriteResult::ContractMixed { .. }
+        | WriteResult::SequenceExhausted => {
             unreachable!("these are answered before")
         }
     };

@@ -41,10 +41,10 @@ pub(crate) struct BlockBuilder {
 impl BlockBuilder {
     /// Starts the block after the vault's tip.
     pub(crate) fn new(batch: &VaultBatch, entry: EntryPosition, rules: Rules) -> BlockBuilder {
-        let row = &batch.state().expect("only an existing vault gets a block").row;
+        let row = batch.row();
         let timestamp_ns = rules.block_time_ns(entry.timestamp_ns, row.block_time_ns);
         BlockBuilder {
-            height: row.height + 1,
+            height: row.log_size,
             position: EntryPosition { timestamp_ns, ..entry },
             // Only a guess is later than the block's time. Verifiers would not accept it.
             entry_time_ns: entry.timestamp_ns.min(timestamp_ns),
@@ -122,12 +122,17 @@ impl BlockBuilder {
         (tx_index, outcomes_of(transaction))
     }
 
-    /// The outcomes of an earlier transaction of the block.
-    pub(crate) fn outcomes(&self, tx_index: u32) -> Vec<Outcome> {
-        let transaction = Transaction::decode(&self.transactions[tx_index as usize]);
-        outcomes_of(&transaction.expect("it was just encoded"))
+    /// An earlier transaction of the block, which a session row names.
+    pub(crate) fn transaction(&self, tx_index: u32) -> Result<Transaction, ReadFault> {
+        let bytes = self.transactions.get(tx_index as usize);
+        let what = "a session row names a transaction that its block lacks";
+        bytes.and_then(|bytes| Transaction::decode(bytes).ok()).ok_or(ReadFault::Corrupt { what })
     }
 
+    #[expect(
+        clippy::expect_used,
+        reason = "decoding limits the commands of an entry and the transactions of a restored block"
+    )]
     fn next_index(&self) -> u32 {
         u32::try_from(self.transactions.len()).expect("an entry's commands are limited")
     }
@@ -146,7 +151,7 @@ impl BlockBuilder {
         let tx_count = self.next_index();
         let new_session_rows = std::mem::take(&mut batch.new_session_rows);
         let state = batch.state_mut();
-        assert_eq!(self.height, state.row.height + 1, "a block follows the tip");
+        assert_eq!(self.height, state.row.log_size, "a block follows the tip");
         let passed_ns = self.position.timestamp_ns.saturating_sub(state.row.block_time_ns);
         let header = BlockHeader {
             vault,
@@ -166,11 +171,10 @@ impl BlockBuilder {
         let header_bytes = header.encode();
         let block_hash = hash::leaf(&header_bytes);
         state.append_to_log(vault, block_hash, &mut output.rows);
-        assert_eq!(state.row.log_size, self.height + 1, "the block log has every block");
         state.row.height = self.height;
         state.row.block_hash = block_hash;
         state.row.block_time_ns = header.timestamp_ns;
-        state.row.session_rows += new_session_rows;
+        state.row.session_rows = state.row.session_rows.saturating_add(new_session_rows);
         batch.add_block(self.height, header_bytes, Some(encode_body(&self.transactions)));
         output.blocks.push(NewBlock {
             vault,
@@ -206,7 +210,7 @@ impl BlockBuilder {
         state.tree.apply(&leaves, &StoredState { view, vault })?;
         state.row.state_root = state.tree.root();
         state.row.state_keys = state.tree.leaf_count();
-        state.keys_since_flush += leaves.len() as u64;
+        state.keys_since_flush = state.keys_since_flush.saturating_add(leaves.len() as u64);
         batch.return_state(state);
         Ok(())
     }
@@ -266,17 +270,21 @@ fn evict_keys(
     if let SessionTime::Passed(passed_ns) = time {
         grow_older(batch, limits, passed_ns, view)?;
     }
-    let mut aged_blocks = 0;
+    let mut aged_blocks = 0..AGED_BLOCKS_PER_BLOCK;
     loop {
         let state = batch.state_mut();
         if state.row.session_rows == 0 {
             (state.row.session_floor_height, state.session_floor_time_ns) =
-                (state.row.height + 1, None);
+                (state.row.log_size, None);
             state.row.session_age_ns = 0;
             return Ok(());
         }
         let floor = state.row.session_floor_height;
-        assert!(floor <= state.row.height, "remembered keys are in a block");
+        if floor > state.row.height {
+            return Err(ReadFault::Corrupt {
+                what: "a vault has more session rows than its blocks",
+            });
+        }
         if state.row.session_rows <= limits.rows_max {
             let is_aged = match time {
                 SessionTime::Passed(_) => state.row.session_age_ns >= limits.retention_ns,
@@ -284,10 +292,9 @@ fn evict_keys(
                     floor_time_ns(batch, view)?.saturating_add(limits.retention_ns) <= now_ns
                 }
             };
-            if !is_aged || aged_blocks == AGED_BLOCKS_PER_BLOCK {
+            if !is_aged || aged_blocks.next().is_none() {
                 return Ok(());
             }
-            aged_blocks += 1;
         }
         let forgotten = forget_block(batch, floor, view)?;
         let row = &mut batch.state_mut().row;
@@ -313,7 +320,7 @@ fn grow_older(
         (_, 0) => return Ok(()),
         // Rows from before the first feature level that stores an age: start from the capped time that has passed.
         (0, 2..) => {
-            let most_ns = limits.counted_ns(u64::MAX).saturating_mul(blocks - 1);
+            let most_ns = limits.counted_ns(u64::MAX).saturating_mul(blocks.saturating_sub(1));
             last_ns.saturating_sub(floor_time_ns(batch, view)?).min(most_ns)
         }
         (age_ns, _) => age_ns,
@@ -333,8 +340,7 @@ fn raise_session_floor(
     let is_counted = row.session_age_ns > 0 && row.session_floor_height < row.height;
     let before_ns = if is_counted { Some(floor_time_ns(batch, view)?) } else { None };
     let state = batch.state_mut();
-    assert!(state.row.session_floor_height <= state.row.height, "the floor ends after the tip");
-    state.row.session_floor_height += 1;
+    state.row.session_floor_height = state.row.session_floor_height.saturating_add(1);
     state.session_floor_time_ns = None;
     if let Some(before_ns) = before_ns {
         let between_ns = floor_time_ns(batch, view)?.saturating_sub(before_ns);
@@ -363,12 +369,12 @@ fn forget_block(
     view: &dyn StateView,
 ) -> Result<u64, ReadFault> {
     let body = batch.body(height, view)?.into_owned();
-    let mut forgotten = 0;
+    let mut forgotten = 0_u64;
     for transaction in stored_transactions(&body)? {
         if let Dedup::IdempotencyKey(key) = transaction.dedup {
             let row = batch.sessions.key_row(&transaction.client, &key);
             batch.sessions.set(row, None);
-            forgotten += 1;
+            forgotten = forgotten.saturating_add(1);
         }
     }
     Ok(forgotten)

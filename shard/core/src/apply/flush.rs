@@ -122,7 +122,7 @@ impl<'a> Pruning<'a> {
     fn history(&mut self, floor: u64, target: u64) -> Result<u64, ReadFault> {
         let mut floor = floor;
         while floor < target && self.left > 0 {
-            floor += 1;
+            floor = floor.saturating_add(1);
             let superseded = superseded_by(&stored_body(self.view, self.vault, floor)?)?;
             self.left = self.left.saturating_sub(superseded.len().max(1) as u64);
             for (key, tx) in superseded {
@@ -139,7 +139,7 @@ impl<'a> Pruning<'a> {
         let anchors = Anchors { view: self.view, vault: self.vault, row: stored };
         let Some(mut oldest) = anchors.at_or_above(0)? else { return Ok(()) };
         while self.left > 0 && oldest.height < floor {
-            let Some(next) = anchors.at_or_above(oldest.height + 1)? else { break };
+            let Some(next) = anchors.at_or_above(oldest.height.saturating_add(1))? else { break };
             if next.height > floor {
                 break;
             }
@@ -158,7 +158,9 @@ impl<'a> Pruning<'a> {
             keys.push(key.to_vec());
             true
         })?;
-        self.left = self.left.saturating_sub(2 * keys.len() as u64 + 1);
+        // Each page with the row that retired it, and the anchor.
+        let deletes = (keys.len() as u64).saturating_mul(2).saturating_add(1);
+        self.left = self.left.saturating_sub(deletes);
         for key in keys {
             let Some(TreeRow::Retired(RetiredPage { id, height, .. })) = split_tree_key(&key)
             else {

@@ -27,6 +27,11 @@ pub(crate) struct NewVault {
 }
 
 /// Creates a vault at a log entry.
+#[expect(
+    clippy::expect_used,
+    clippy::unreachable,
+    reason = "the tree has one fixed key, whatever the input"
+)]
 pub(crate) fn born(
     vault: VaultRef,
     owner_epoch: OwnerEpoch,

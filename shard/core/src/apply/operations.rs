@@ -62,12 +62,12 @@ pub(crate) fn execute(
 ) -> Result<Vec<AppliedOperation>, ConditionFailure> {
     assert_eq!(operations.len(), targets.len(), "each operation has its target");
     let mut applied = Vec::with_capacity(operations.len());
-    for (place, (operation, target)) in operations.into_iter().zip(targets).enumerate() {
+    for (place, (operation, target)) in (0..).zip(operations.into_iter().zip(targets)) {
         match run(slots, &operation, *target, moment) {
             Ok(outcome) => applied.push(AppliedOperation::State { operation, outcome }),
             Err(failed) => {
                 let visible = visible(slots, *target, moment);
-                let failure = failure(operation, place as u32, failed, visible);
+                let failure = failure(operation, place, failed, visible);
                 slots.roll_back();
                 return Err(failure);
             }
@@ -182,6 +182,7 @@ fn remove(slots: &mut Slots, target: Target, moment: Moment) {
     }
 }
 
+#[expect(clippy::unreachable, reason = "`run` checks a condition only for a set")]
 fn failure(
     operation: Operation,
     place: u32,
@@ -238,6 +239,12 @@ pub(crate) struct LiveRow {
     row: Vec<u8>,
 }
 
+#[expect(
+    clippy::arithmetic_side_effects,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    reason = "both constructors make a row that begins with a record"
+)]
 impl LiveRow {
     /// A key as set by a transaction of a block.
     pub(crate) fn new(
@@ -320,6 +327,11 @@ pub(crate) struct Slots {
     undo: Vec<Undo>,
 }
 
+#[expect(
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    reason = "slot numbers come from `register` alone, never from a command or a row"
+)]
 impl Slots {
     /// Registers the keys that an operation reads and writes.
     pub(crate) fn target(&mut self, operation: &Operation) -> Target {

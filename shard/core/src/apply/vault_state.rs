@@ -15,10 +15,11 @@ use ledger_types::{Digest, ShardId, StateKey, VaultRef};
 
 use super::operations::Slots;
 use super::output::ApplyOutput;
+use super::sessions::Sessions;
 use crate::rows::{
-    Family, LogNodeRow, OwnedRow, SessionsRow, VAULT_FAMILIES, VaultRow, VaultStatus,
-    block_body_key, block_header_key, block_log_node_key, decode_body, decode_sessions_row,
-    owned_row_key, session_client_key, session_key, stored_vault_row, vault_row_key,
+    Family, LogNodeRow, OwnedRow, VAULT_FAMILIES, VaultRow, VaultStatus, block_body_key,
+    block_header_key, block_log_node_key, decode_body, owned_row_key, stored_vault_row,
+    vault_row_key,
 };
 use crate::stored::{StoredLog, StoredState, add_changed_keys, stored_body, stored_header};
 use crate::view::{RowWrite, StateView};
@@ -85,7 +86,7 @@ impl LoadedVault {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.tree.memory_bytes() + FIXED_BYTES
+        self.tree.memory_bytes().saturating_add(FIXED_BYTES)
     }
 
     /// Estimated bytes of the pages that a flush would write.
@@ -95,7 +96,7 @@ impl LoadedVault {
 
     /// Blocks whose changes are not in pages yet.
     pub(crate) fn unflushed_blocks(&self) -> u64 {
-        self.row.height - self.row.tree_anchor.height
+        self.row.height.saturating_sub(self.row.tree_anchor.height)
     }
 
     /// Appends a block to the block log and returns the rows of the nodes that it completed.
@@ -136,14 +137,14 @@ fn catch_up(
 ) -> Result<u64, ReadFault> {
     let store = StoredState { view, vault };
     let mut keys = BTreeSet::new();
-    let mut changed = 0;
-    for height in row.tree_anchor.height + 1..=row.height {
+    let mut changed = 0_u64;
+    for height in (row.tree_anchor.height..=row.height).skip(1) {
         let body = stored_body(view, vault, height)?;
         add_changed_keys(&body, &mut keys)?;
         if keys.len() >= RECONCILE_KEYS_MAX || height == row.height {
             let batch: Vec<StateKey> = std::mem::take(&mut keys).into_iter().collect();
             tree.reconcile(&batch, &store)?;
-            changed += batch.len() as u64;
+            changed = changed.saturating_add(batch.len() as u64);
         }
     }
     Ok(changed)
@@ -210,18 +211,26 @@ impl VaultBatch {
         self.state.as_deref()
     }
 
+    /// The row of a vault that exists.
+    #[expect(clippy::expect_used, reason = "the owner check refuses commands for a missing vault")]
+    pub(crate) fn row(&self) -> &VaultRow {
+        &self.state().expect("only an existing vault is read").row
+    }
+
     /// True of a vault that exists and is purged.
     pub(crate) fn is_purged(&self) -> bool {
         self.state().is_some_and(|state| state.row.status == VaultStatus::Purged)
     }
 
     /// The state of a vault that exists; marks it as changed.
+    #[expect(clippy::expect_used, reason = "the owner check refuses commands for a missing vault")]
     pub(crate) fn state_mut(&mut self) -> &mut LoadedVault {
         self.changed = true;
         self.state.as_deref_mut().expect("only an existing vault is changed")
     }
 
     /// Takes the state of an existing vault out for a change; [`VaultBatch::return_state`] must follow.
+    #[expect(clippy::expect_used, reason = "the owner check refuses commands for a missing vault")]
     pub(crate) fn take_state(&mut self) -> Box<LoadedVault> {
         self.state.take().expect("only an existing vault is changed")
     }
@@ -238,7 +247,7 @@ impl VaultBatch {
     /// vault's size.
     pub(crate) fn erase(&mut self, output: &mut ApplyOutput) {
         assert!(self.is_purged(), "only the rows of a purged vault are deleted");
-        let row = self.state().expect("a vault that is purged has its row").row.purged();
+        let row = self.row().purged();
         let lines = std::mem::take(&mut self.lines);
         *self = VaultBatch { lines, ..VaultBatch::new(self.vault) };
         self.looked_up = true;
@@ -323,8 +332,9 @@ impl VaultBatch {
         height: u64,
         view: &dyn StateView,
     ) -> Result<BlockHeader, ReadFault> {
+        let corrupt = |_| ReadFault::Corrupt { what: "a block header is malformed" };
         match self.blocks.get(&height) {
-            Some(block) => Ok(BlockHeader::decode(&block.header).expect("it was just encoded")),
+            Some(block) => BlockHeader::decode(&block.header).map_err(corrupt),
             None => stored_header(view, self.vault, height),
         }
     }
@@ -385,93 +395,6 @@ impl VaultBatch {
     }
 }
 
-/// A row of the `sessions` family, as loaded and as changed since.
-#[derive(Debug, Default)]
-struct SessionSlot {
-    row: Option<SessionsRow>,
-    loaded: bool,
-    changed: bool,
-}
-
-/// The session rows of one vault that a batch touches: idempotency keys and clients' sequence counters.
-#[derive(Debug)]
-pub(crate) struct Sessions {
-    vault: VaultRef,
-    index: BTreeMap<Vec<u8>, u32>,
-    slots: Vec<SessionSlot>,
-}
-
-impl Sessions {
-    fn new(vault: VaultRef) -> Sessions {
-        Sessions { vault, index: BTreeMap::new(), slots: Vec::new() }
-    }
-
-    /// Registers a client's sequence counter.
-    pub(crate) fn client_row(&mut self, client: &str) -> u32 {
-        self.register(session_client_key(self.vault, client))
-    }
-
-    /// Registers a client's idempotency key.
-    pub(crate) fn key_row(&mut self, client: &str, key: &[u8; 16]) -> u32 {
-        self.register(session_key(self.vault, client, key))
-    }
-
-    fn register(&mut self, key: Vec<u8>) -> u32 {
-        let slots = &mut self.slots;
-        *self.index.entry(key).or_insert_with(|| {
-            slots.push(SessionSlot::default());
-            u32::try_from(slots.len() - 1).expect("a round touches few sessions")
-        })
-    }
-
-    /// Adds the keys of the rows that are not loaded yet, in order.
-    pub(super) fn wanted(&self, keys: &mut Vec<Vec<u8>>) {
-        let is_loaded = |number: &u32| self.slots[*number as usize].loaded;
-        let unloaded = self.index.iter().filter(|(_, number)| !is_loaded(number));
-        keys.extend(unloaded.map(|(key, _)| key.clone()));
-    }
-
-    /// Stores the rows that [`Sessions::wanted`] asked for, in its order.
-    pub(super) fn fill(
-        &mut self,
-        values: &mut dyn Iterator<Item = Option<Vec<u8>>>,
-    ) -> Result<(), ReadFault> {
-        let corrupt = |_| ReadFault::Corrupt { what: "a session row is malformed" };
-        for (key, &number) in &self.index {
-            let slot = &mut self.slots[number as usize];
-            if !slot.loaded {
-                let value = values.next().expect("one answer for each wanted row");
-                let row = value.map(|value| decode_sessions_row(key, &value).map_err(corrupt));
-                (slot.row, slot.loaded) = (row.transpose()?, true);
-            }
-        }
-        Ok(())
-    }
-
-    /// The row now.
-    pub(crate) fn get(&self, number: u32) -> Option<SessionsRow> {
-        let slot = &self.slots[number as usize];
-        assert!(slot.loaded, "rows are loaded before writes run");
-        slot.row
-    }
-
-    /// Puts a row, or removes it.
-    pub(crate) fn set(&mut self, number: u32, row: Option<SessionsRow>) {
-        self.slots[number as usize] = SessionSlot { row, loaded: true, changed: true };
-    }
-
-    /// Appends the changed rows.
-    fn into_rows(self, rows: &mut Vec<RowWrite>) {
-        for (key, number) in self.index {
-            let SessionSlot { row, changed, .. } = self.slots[number as usize];
-            if changed {
-                let value = row.map(|row| row.encode());
-                rows.push(RowWrite { family: Family::Sessions, key, value });
-            }
-        }
-    }
-}
-
 struct CacheEntry {
     state: Box<LoadedVault>,
     used: u64,
@@ -487,6 +410,11 @@ pub(crate) struct VaultCache {
     bytes_max: usize,
 }
 
+#[expect(
+    clippy::arithmetic_side_effects,
+    clippy::expect_used,
+    reason = "counts this process's own memory and accesses"
+)]
 impl VaultCache {
     /// An empty cache of at most about `bytes_max` bytes.
     pub(crate) fn new(bytes_max: usize) -> VaultCache {

@@ -82,24 +82,28 @@ impl ReplicatedCommand for FinishRestore {
         context: &mut CommandContext<'_>,
     ) -> Result<CommandResult, ApplyFault> {
         let own_id = own_tx_id(context);
-        let CommandContext { entry, rules, batch, output, view, limits, .. } = context;
+        let CommandContext { entry, rules, batch, block: pending, output, view, limits, .. } =
+            context;
         let FinishRestore { height, block_hash, checkpoint_hash, who, why } = command;
-        let row = &batch.state().expect("the owner check found the vault").row;
+        let row = batch.row();
         let (log_epoch, is_restoring) = (row.log_epoch, row.status.is_closed());
         let is_tip = (row.height, row.block_hash) == (height, block_hash);
         let refused = |refusal| Ok(CommandResult::Restored(Err(refusal)));
         if !is_restoring {
             let has_block =
                 height < row.height && batch.header(height, *view)?.block_hash() == block_hash;
-            let is_done = has_block && batch.header(height + 1, *view)?.is_recovery();
+            let is_done = has_block && batch.header(height.saturating_add(1), *view)?.is_recovery();
             return match is_done {
                 true => Ok(CommandResult::Restored(Ok(progress(batch)))),
                 false => refused(RestoreRefusal::NotRestoring),
             };
         }
-        if !is_tip {
+        // Writes may precede the command that closed the vault in this entry. Their block is the real tip.
+        if !is_tip || pending.as_ref().is_some_and(|block| !block.is_empty()) {
             return refused(RestoreRefusal::OtherChain { height });
         }
+        // A rejected write leaves an empty block at the height that the recovery takes.
+        **pending = None;
         let (from_height, from_hash, old_note) = (height, block_hash, checkpoint_hash);
         let recovery = Recovery { who, why, log_epoch, from_height, from_hash, old_note };
         let mut block = BlockBuilder::new(batch, *entry, *rules);

@@ -30,7 +30,7 @@ impl ReplicatedCommand for PurgeVault {
 
     /// Marks a deleted vault as purged; [`VaultBatch::erase`] follows at the end of the entry. No effect on a purged vault.
     fn apply(_: PurgeVault, context: &mut CommandContext<'_>) -> Result<CommandResult, ApplyFault> {
-        let status = context.batch.state().expect("the owner check found the vault").row.status;
+        let status = context.batch.row().status;
         Ok(match status {
             VaultStatus::Active
             | VaultStatus::ReadOnly

@@ -32,7 +32,7 @@ pub struct RecordCheckpoint {
 impl RecordCheckpoint {
     /// The body's bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(5 + self.note.len());
+        let mut out = Vec::new();
         let mut writer = Writer::new(&mut out);
         writer.u8(VERSION);
         writer.bytes_u32(&self.note);
@@ -61,9 +61,8 @@ impl ReplicatedCommand for RecordCheckpoint {
         command: RecordCheckpoint,
         context: &mut CommandContext<'_>,
     ) -> Result<CommandResult, ApplyFault> {
-        let state = context.batch.state().expect("the owner check found the vault");
         let vault = context.batch.vault();
-        let Checkpoint { size, root, .. } = match read(&command.note, &state.row) {
+        let Checkpoint { size, root, .. } = match read(&command.note, context.batch.row()) {
             Ok(checkpoint) if checkpoint.origin.vault == vault => checkpoint,
             Ok(_) => return Ok(CommandResult::CheckpointRefused(CheckpointRefusal::OtherLog)),
             Err(refusal) => return Ok(CommandResult::CheckpointRefused(refusal)),

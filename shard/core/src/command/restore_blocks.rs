@@ -13,8 +13,10 @@ use ledger_proof::{BlockHeader, Descriptor, EntryPosition, Recovery, SavedBlock,
 use ledger_types::{Operation, Outcome, ShardId};
 
 use super::init_vault;
-use super::result::{CommandResult, RestoreProgress, RestoreRefusal};
-use super::{CommandContext, ReplicatedCommand, Scope, contract};
+use super::restore_rules::broken_rule;
+use super::result::{BlockRule, CommandResult, RestoreProgress, RestoreRefusal};
+use super::write::contract;
+use super::{CommandContext, ReplicatedCommand, Scope, TIME_NS_MAX};
 use crate::apply::block::BlockBuilder;
 use crate::apply::genesis::born;
 use crate::apply::operations::{LiveRow, Target};
@@ -47,7 +49,7 @@ impl RestoreBlocks {
     /// The body's bytes for blocks that are encoded already. They must be checked with [`RestoreBlocks::decode`] before
     /// they are proposed.
     pub fn with_encoded(log_epoch: u64, retention_blocks: u64, blocks: &[u8]) -> Vec<u8> {
-        let mut body = Vec::with_capacity(17 + blocks.len());
+        let mut body = Vec::new();
         let mut writer = Writer::new(&mut body);
         writer.u8(VERSION);
         writer.u64(log_epoch);
@@ -92,10 +94,10 @@ impl ReplicatedCommand for RestoreBlocks {
         context: &mut CommandContext<'_>,
     ) -> Result<CommandResult, ApplyFault> {
         let RestoreBlocks { log_epoch, retention_blocks, blocks } = command;
-        for SavedBlock { header, transactions } in blocks {
+        for block in blocks {
             let added = match context.batch.state() {
-                None => create(&header, (log_epoch, retention_blocks), context)?,
-                Some(_) => add(&header, transactions, context)?,
+                None => create(&block.header, (log_epoch, retention_blocks), context)?,
+                Some(_) => add(block, context)?,
             };
             if let Err(refusal) = added {
                 return Ok(CommandResult::Restored(Err(refusal)));
@@ -138,6 +140,9 @@ fn create(
         return Ok(Err(RestoreRefusal::Gap { height, next: 0 }));
     }
     let BlockHeader { shard, term, index, timestamp_ns, .. } = *header;
+    if timestamp_ns > TIME_NS_MAX {
+        return Ok(Err(RestoreRefusal::InvalidBlock { height, rule: BlockRule::Time }));
+    }
     let position = EntryPosition { shard, term, index, timestamp_ns };
     let (vault, owner) = (context.batch.vault(), ShardId(context.entry.shard));
     let mut born = born(vault, context.owner_epoch, position, retention_blocks);
@@ -154,15 +159,14 @@ fn create(
 
 /// Adds a block to the vault, unless it has it.
 fn add(
-    header: &BlockHeader,
-    transactions: Vec<Transaction>,
+    saved: SavedBlock,
     context: &mut CommandContext<'_>,
 ) -> Result<Result<(), RestoreRefusal>, ApplyFault> {
     let CommandContext { batch, output, view, rules, limits, .. } = context;
-    let row = &batch.state().expect("only an existing vault gets a block").row;
-    let (height, next) = (header.height, row.height + 1);
+    let (header, row) = (saved.header, batch.row());
+    let (height, next) = (header.height, row.log_size);
     if height < next {
-        let is_same = batch.header(height, *view)? == *header;
+        let is_same = batch.header(height, *view)? == header;
         return Ok(if is_same { Ok(()) } else { Err(RestoreRefusal::OtherChain { height }) });
     }
     if row.status != VaultStatus::Restoring {
@@ -177,8 +181,12 @@ fn add(
     if !follows {
         return Ok(Err(RestoreRefusal::OtherChain { height }));
     }
-    let mut block = BlockBuilder::restored(header, *rules);
-    for transaction in transactions {
+    let (tip, log_epoch) = (batch.header(row.height, *view)?, row.log_epoch);
+    if let Some(rule) = broken_rule(&saved, &tip, log_epoch, batch)? {
+        return Ok(Err(RestoreRefusal::InvalidBlock { height, rule }));
+    }
+    let mut block = BlockBuilder::restored(&header, *rules);
+    for transaction in saved.transactions {
         if !execute(transaction, &mut block, batch) {
             break;
         }
@@ -187,8 +195,7 @@ fn add(
         // If it differs from the snapshot's, the vault's chain now ends beside that, and the restore cannot end.
         block.seal(batch, *limits, *view, output)?;
     }
-    let block_hash = batch.state().expect("it was just changed").row.block_hash;
-    match block_hash == header.block_hash() {
+    match batch.row().block_hash == header.block_hash() {
         true => Ok(Ok(())),
         false => Ok(Err(RestoreRefusal::NotReproduced { height })),
     }
@@ -214,8 +221,9 @@ fn execute(mut transaction: Transaction, block: &mut BlockBuilder, batch: &mut V
     };
     for (applied, recorded) in executed.iter_mut().zip(recorded) {
         // Earlier releases recorded the deletion of an expired entity as not found.
-        if let AppliedOperation::State { outcome: outcome @ Outcome::Expired, .. } = applied
-            && recorded == Outcome::NotFound
+        if let AppliedOperation::State { operation: Operation::DeleteEntity { .. }, outcome } =
+            applied
+            && (*outcome, recorded) == (Outcome::Expired, Outcome::NotFound)
         {
             *outcome = recorded;
         }

@@ -73,9 +73,26 @@ pub enum RestoreRefusal {
     /// its restore can end only if a snapshot has that one.
     #[error("the transactions of block {height} do not lead to the state in its header")]
     NotReproduced { height: u64 },
+    /// No cluster can have produced the block. The vault is unchanged.
+    #[error("block {height} is invalid: {rule}")]
+    InvalidBlock { height: u64, rule: BlockRule },
     /// The vault is not being restored: it does not exist, or is in use.
     #[error("the vault is not being restored")]
     NotRestoring,
+}
+
+/// A rule of the chain format that a restored block breaks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+#[allow(missing_docs, reason = "the messages say it")]
+pub enum BlockRule {
+    #[error("its timestamp is after the year 2262, or does not match those of its transactions")]
+    Time,
+    #[error("its Raft term or index precedes that of the previous block")]
+    LogPosition,
+    #[error("a client's sequence number is not the next one, or its deduplication mode changes")]
+    Sequence,
+    #[error("its recovery has an invalid previous block, log epoch or sequence number")]
+    Recovery,
 }
 
 /// The result of a write, the same on every replica.
@@ -104,6 +121,8 @@ pub enum WriteResult {
         /// The client's last committed sequence.
         last: u64,
     },
+    /// The client's last sequence number is the highest possible one.
+    SequenceExhausted,
     /// The client used the other deduplication mode before and must keep to it.
     ContractMixed {
         /// The mode that the client used first.

@@ -7,6 +7,7 @@
 
 use ledger_proof::encoding::{DecodeError, Reader, Writer};
 use ledger_proof::{ReadFault, Transaction, hash};
+use ledger_types::limits::OPERATIONS_MAX;
 use ledger_types::{Dedup, Operation, StateKey, TxId, VaultRef};
 
 mod access;
@@ -55,6 +56,7 @@ pub use vaults::{ActivateVault, CreateVault, DeleteVault, FinishDeleteVault, Ret
 
 use super::result::CommandResult;
 use super::{CommandContext, ReplicatedCommand, Scope};
+use crate::apply::operations::LiveRow;
 use crate::apply::output::ApplyFault;
 use crate::apply::vault_state::VaultBatch;
 use crate::rows::{latest_key, prefix_end, split_latest};
@@ -241,10 +243,16 @@ pub fn plan(body: &[u8], time_ns: u64, view: &dyn EntityView) -> Result<CommandP
         Err(PlanError::Refused(refusal)) => (Vec::new(), SystemResult::Refused(refusal)),
         Err(PlanError::Fault(fault)) => return Err(fault),
     };
+    if operations.len() > OPERATIONS_MAX {
+        // No replica could decode the transaction again.
+        let refusal = SystemRefusal::TooManyChanges { max: OPERATIONS_MAX as u64 };
+        return Ok(CommandPlan { operations: Vec::new(), result: SystemResult::Refused(refusal) });
+    }
     Ok(CommandPlan { operations, result })
 }
 
 /// Commits the plan of a command as one transaction; a plan without operations commits nothing.
+#[expect(clippy::expect_used, reason = "a draft makes no conditional operations")]
 fn commit(body: &[u8], context: &mut CommandContext<'_>) -> Result<CommandResult, ApplyFault> {
     let (view, tx_id) = (context.view, own_tx_id(context));
     let (batch, block) = context.block();
@@ -271,6 +279,7 @@ fn commit(body: &[u8], context: &mut CommandContext<'_>) -> Result<CommandResult
 }
 
 /// The id of a transaction that no client sent: the log position of its command.
+#[expect(clippy::expect_used, reason = "both lengths are constants")]
 pub(super) fn own_tx_id(context: &CommandContext<'_>) -> TxId {
     let mut place = [0; 20];
     place[..8].copy_from_slice(&context.entry.shard.to_be_bytes());
@@ -312,36 +321,37 @@ impl EntityView for BatchEntities<'_> {
         after: &str,
         visit: &mut dyn FnMut(&str, &[u8]) -> bool,
     ) -> Result<(), ReadFault> {
-        let (prefix, after) = (StateKey::entity_prefix(prefix), StateKey::entity(after));
-        let prefix = StateKey::from_bytes(&prefix).expect("directory keys are short");
+        let (prefix, after) = (StateKey::entity(prefix), StateKey::entity(after));
         let changed = self.batch.slots.loaded_from(&prefix);
         let mut changed = changed.filter(|(key, _)| **key > after).peekable();
         let [all, from] = [&prefix, std::cmp::max(&prefix, &after)]
             .map(|key| latest_key(self.batch.vault(), key.as_bytes()));
         let mut wanted = true;
-        let mut offer = |key: &[u8], value: &[u8]| {
-            let key = StateKey::as_entity(key).expect("the prefix is that of entities");
-            visit(key, value)
+        let malformed = || ReadFault::Corrupt { what: "an entity's state key is malformed" };
+        // Deleted entities have no value, and are skipped.
+        let mut offer = |key: &[u8], value: Option<&[u8]>| -> Result<bool, ReadFault> {
+            let key = StateKey::as_entity(key).ok_or_else(malformed)?;
+            Ok(value.is_none_or(|value| visit(key, value)))
         };
         try_scan(self.view, Family::Latest, (&from, &prefix_end(&all)), |key, row| {
-            let key = &key[VaultRef::LEN..];
+            let key = key.get(VaultRef::LEN..).ok_or_else(malformed)?;
             if key == after.as_bytes() {
                 return Ok(true);
             }
             while let Some((earlier, live)) = changed.next_if(|(of, _)| of.as_bytes() < key) {
-                wanted = live.is_none_or(|live| offer(earlier.as_bytes(), live.value()));
+                wanted = offer(earlier.as_bytes(), live.map(LiveRow::value))?;
                 if !wanted {
                     return Ok(false);
                 }
             }
             wanted = match changed.next_if(|(of, _)| of.as_bytes() == key) {
-                Some((_, live)) => live.is_none_or(|live| offer(key, live.value())),
-                None => offer(key, value_of(row)?),
+                Some((_, live)) => offer(key, live.map(LiveRow::value))?,
+                None => offer(key, Some(value_of(row)?))?,
             };
             Ok(wanted)
         })?;
         while wanted && let Some((key, live)) = changed.next() {
-            wanted = live.is_none_or(|live| offer(key.as_bytes(), live.value()));
+            wanted = offer(key.as_bytes(), live.map(LiveRow::value))?;
         }
         Ok(())
     }

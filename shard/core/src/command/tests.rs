@@ -2,7 +2,7 @@
 //! the blocks.
 
 use ledger_types::limits::KEY_BYTES_MAX;
-use ledger_types::{Condition, ReplicaId};
+use ledger_types::{Condition, Dedup, Digest, Operation, ReplicaId, TxId};
 
 use super::*;
 use crate::command::adopt_vault::{AdoptVault, ReleasedTip};

@@ -172,6 +172,10 @@ impl<'a> Check<'a> {
             let what = "the vault's row names another size or root of the block log";
             self.issue(row.height, IssueKind::VaultRow, what)?;
         }
+        // The state machine counts on from there. The lowest and the highest ID are reserved.
+        if !(1..=u64::MAX / 2).contains(&row.tree_anchor.next_page_id) {
+            self.issue(row.height, IssueKind::VaultRow, "its next page ID is out of range")?;
+        }
         match row.contradiction() {
             Some(what) => self.issue(row.height, IssueKind::VaultRow, what),
             None => Ok(()),

@@ -102,7 +102,7 @@ impl Check<'_> {
                         self.issue(tip, IssueKind::Session, what)?;
                     }
                 }
-                // The state machine counts on.
+                // No sequence of writes gets there.
                 Ok(SessionsRow::Client(client)) if client.last_sequence == u64::MAX => {
                     self.issue(tip, IssueKind::Session, "a client has no sequence number left")?;
                 }

@@ -126,6 +126,17 @@ fn a_chain_that_only_agrees_with_itself_is_found() {
 }
 
 #[test]
+fn snapshot_with_next_page_id_out_of_range_is_rejected() {
+    let rows = whole();
+    let mut row = vault_row(&rows, vault()).unwrap();
+    assert!(verify(&rows, vault(), &row).is_ok());
+    for next_page_id in [0, u64::MAX] {
+        row.tree_anchor.next_page_id = next_page_id;
+        assert!(matches!(verify(&rows, vault(), &row), Err(Rejection::Issue(_))));
+    }
+}
+
+#[test]
 fn no_more_issues_are_reported_than_the_bound() {
     let mut machine = Machine::new();
     let keys: Vec<_> = (0..ISSUES_MAX + 50).map(|number| format!("{number:03}")).collect();

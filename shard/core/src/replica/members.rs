@@ -20,6 +20,7 @@ use super::RaftReplica;
 use super::storage::{checksum_context, from_raft_conf_state};
 use crate::effects::{CommittedEntries, ConfState, MemberChange, MembershipUpdate, Replica, Role};
 use crate::entry::{EntryKind, LogEntry};
+use crate::rows::MEMBERS_MAX;
 
 #[cfg(test)]
 mod tests;
@@ -212,12 +213,15 @@ impl RaftReplica {
             // Damaged since it was accepted: apply finds it without a result and stops.
             let Some((change, (added, epoch))) = read_change(self.shard, entry) else { continue };
             // A leader proposes only valid changes. An invalid one changes nothing, on every replica alike.
-            let conf = self.raw.apply_conf_change(&change);
-            if conf.is_err() && self.is_machine_stopped() {
+            let conf = match self.has_room_for(&change) {
+                true => self.raw.apply_conf_change(&change).ok(),
+                false => None,
+            };
+            if conf.is_none() && self.is_machine_stopped() {
                 // This replica has no configuration, and gets one with the state that it waits for.
                 continue;
             }
-            let conf = conf.unwrap_or_else(|_| self.raw.raft.prs().conf().to_conf_state());
+            let conf = conf.unwrap_or_else(|| self.raw.raft.prs().conf().to_conf_state());
             self.members_epoch = self.members_epoch.max(epoch);
             let conf_state = from_raft_conf_state(&conf, self.members_epoch);
             let mut table = std::mem::take(&mut self.table);
@@ -235,6 +239,14 @@ impl RaftReplica {
                 self.step_down_if_removed();
             }
         }
+    }
+
+    /// False if the shard's row could not store the members after this change.
+    fn has_room_for(&self, change: &ConfChangeV2) -> bool {
+        let is_added =
+            |one: &&ConfChangeSingle| one.change_type != ConfChangeType::RemoveNode as i32;
+        let added = change.changes.iter().filter(is_added).count();
+        self.raw.raft.prs().iter().count() + added <= MEMBERS_MAX
     }
 
     /// A leader may find that its predecessor's change removes it. Raft would keep leading and end the process at the

@@ -29,7 +29,7 @@ const TAG_SHARD: u8 = 0;
 const TAG_VAULT: u8 = 1;
 const TAG_OWNED: u8 = 2;
 /// Most replicas, voters or learners in one shard's row.
-const MEMBERS_MAX: usize = 1024;
+pub(crate) const MEMBERS_MAX: usize = 1024;
 const ANCHOR_BYTES_MAX: usize = 4096;
 
 /// The applied index of a shard's state machine, and its members.
@@ -207,6 +207,10 @@ impl VaultRow {
             (self.log_size.checked_sub(1) == Some(self.height), "its block log has another size"),
             (self.tree_anchor.height <= self.height, "its state tree is of a later block"),
             (self.history_floor <= self.height, "its history begins after the last block"),
+            (
+                self.session_floor_height <= self.log_size,
+                "its session floor is after the next block",
+            ),
             (
                 self.session_rows == 0 || self.session_floor_height <= self.height,
                 "its idempotency keys begin after the last block",

@@ -1,13 +1,17 @@
 //! The one rule of apply, and entries at which a replica must stop.
 
+use ledger_proof::ReadFault;
 use ledger_types::{OwnerEpoch, ReplicaId, ShardId, VaultRef};
 
 use super::harness::*;
-use crate::apply::{Applier, ApplyFault, ApplyOutput, CommandResult};
-use crate::command::CommandKind;
+use crate::apply::{Applier, ApplyConfig, ApplyFault, ApplyOutput, CommandResult};
+use crate::command::{CommandKind, WriteResult, check_entry_data};
 use crate::effects::CommittedEntries;
-use crate::entry::{EntryBuilder, EntryKind, LogEntry};
-use crate::rows::{OwnedRow, OwnedState, owned_row_key, shard_row_key};
+use crate::entry::{EntryBuilder, EntryKind, FEATURE_LEVEL, LogEntry};
+use crate::rows::{
+    ClientRow, OwnedRow, OwnedState, SequenceContract, VaultRow, owned_row_key, session_client_key,
+    session_key, shard_row_key, vault_row_key,
+};
 use crate::view::{Family, RowWrite, StateView as _};
 
 #[test]
@@ -102,6 +106,64 @@ fn a_vault_that_outlived_the_rebuild_of_its_shard_is_in_the_table_again() {
         assert!(line.is_some(), "no state of the shard lacks the vault from its first entry on");
     }
     assert_eq!(machine.rows, after);
+}
+
+#[test]
+fn write_of_client_at_the_highest_sequence_is_rejected() {
+    let mut machine = Machine::new();
+    let row = ClientRow { last_sequence: u64::MAX - 1, contract: SequenceContract::Keyed };
+    let (family, key) = (Family::Sessions, session_client_key(vault(), "client"));
+    machine.rows.write([RowWrite { family, key, value: Some(row.encode()) }]);
+    assert_eq!(committed(machine.write(&keyed(1, &[set("a", "1")]))).sequence, u64::MAX);
+    assert_eq!(machine.write(&keyed(2, &[set("a", "2")])), WriteResult::SequenceExhausted);
+}
+
+#[test]
+fn vault_with_the_highest_id_is_not_created() {
+    let (mut machine, last) = (Machine::new(), VaultRef::new(u64::MAX, u64::MAX));
+    let results = machine.commands(&[create_vault(last), command(last, &write(&[set("a", "1")]))]);
+    assert_eq!(results, vec![CommandResult::UnknownVault; 2]);
+}
+
+#[test]
+fn corrupt_session_state_is_a_fault_and_no_panic() {
+    let is_corrupt = |change: &dyn Fn(&mut Machine) -> RowWrite| {
+        let mut machine = Machine::with(ApplyConfig { session_rows_max: 1, ..Default::default() });
+        let row = change(&mut machine);
+        machine.rows.write([row]);
+        machine.restart();
+        let entry = machine.entry(&[command(vault(), &keyed(1, &[set("a", "1")]))]);
+        matches!(machine.try_batch(&[entry]), Err(ApplyFault::Read(ReadFault::Corrupt { .. })))
+    };
+    let vault_row = |row: VaultRow| RowWrite {
+        family: Family::Vaults,
+        key: vault_row_key(vault()),
+        value: Some(row.encode()),
+    };
+    assert!(is_corrupt(&|machine| {
+        vault_row(VaultRow { session_floor_height: u64::MAX, ..machine.vault_row(vault()) })
+    }));
+    assert!(is_corrupt(&|machine| {
+        machine.commit(&[set("b", "1")]);
+        let row = machine.vault_row(vault());
+        vault_row(VaultRow { session_rows: u64::MAX, session_floor_height: 1, ..row })
+    }));
+    assert!(is_corrupt(&|machine| {
+        // The key of a transaction in the next block.
+        let mut ahead = Machine::new();
+        ahead.write(&keyed(1, &[set("a", "1")]));
+        assert_eq!(machine.vault_row(vault()).height, 0);
+        let (family, key) = (Family::Sessions, session_key(vault(), "client", &[1; 16]));
+        RowWrite { value: ahead.rows.get(family, &key).unwrap(), family, key }
+    }));
+}
+
+#[test]
+fn entry_of_feature_level_zero_does_not_enter_a_log() {
+    let mut data = EntryBuilder::new(ReplicaId(1), 0).finish();
+    assert_eq!(check_entry_data(&data, FEATURE_LEVEL), Ok(()));
+    data[1..3].fill(0);
+    assert!(check_entry_data(&data, FEATURE_LEVEL).is_err());
 }
 
 #[test]

@@ -1,17 +1,19 @@
 //! A vault that is restored from its blocks has the same rows and goes on; a wrong block never opens it.
 
 use ledger_proof::transaction::AppliedOperation;
-use ledger_proof::transaction::tx_leaf;
-use ledger_proof::{SavedBlock, Transaction};
-use ledger_types::{Dedup, Digest, Operation, StateKey};
+use ledger_proof::transaction::{tx_leaf, tx_root};
+use ledger_proof::{Recovery, SavedBlock, Transaction};
+use ledger_types::{Condition, Dedup, Digest, Operation, StateKey};
 use proptest::prelude::*;
 
 use super::harness::*;
 use super::property::{config, entries, log};
 use crate::apply::ApplyConfig;
+use crate::command::adopt_vault::AdoptVault;
 use crate::command::finish_restore::FinishRestore;
 use crate::command::restore_blocks::RestoreBlocks;
-use crate::command::{CommandKind, CommandResult, RestoreProgress, RestoreRefusal};
+use crate::command::{BlockRule, CommandKind, CommandResult, RestoreProgress, RestoreRefusal};
+use crate::entry::Command;
 use crate::rows::{SessionsRow, VaultStatus, decode_sessions_row};
 use crate::view::Family;
 
@@ -30,8 +32,12 @@ fn saved(machine: &Machine) -> Vec<SavedBlock> {
 }
 
 fn restore(blocks: &[SavedBlock]) -> Vec<u8> {
+    restore_in(LOG_EPOCH, blocks)
+}
+
+fn restore_in(log_epoch: u64, blocks: &[SavedBlock]) -> Vec<u8> {
     let blocks = blocks.to_vec();
-    let body = RestoreBlocks { log_epoch: LOG_EPOCH, retention_blocks: 0, blocks }.encode();
+    let body = RestoreBlocks { log_epoch, retention_blocks: 0, blocks }.encode();
     command_at(vault(), EPOCH, CommandKind::RestoreBlocks, &body)
 }
 
@@ -131,7 +137,10 @@ fn a_restored_vault_goes_on_where_its_snapshot_ends() {
     assert!(machine.state(&StateKey::descriptor()).is_some());
 
     let mut again = elsewhere(ApplyConfig::default());
-    assert_eq!(restored(&mut again, restore(&chain)), reached(chain.len(), false));
+    assert_eq!(
+        restored(&mut again, restore_in(LOG_EPOCH + 1, &chain)),
+        reached(chain.len(), false)
+    );
     assert_eq!(content(&again), content(&machine), "a recovery is restored as well");
 }
 
@@ -179,6 +188,135 @@ fn a_wrong_block_does_not_open_the_vault() {
     let mut next = saved(&in_use).pop().unwrap();
     (next.header.height, next.header.previous_hash) = (2, next.header.block_hash());
     assert_eq!(restored(&mut in_use, restore(&[next])), Err(RestoreRefusal::NotRestoring));
+}
+
+/// Restores a chain whose last block is changed, with matching transaction hashes. Returns the rule that it breaks.
+fn broken_rule(chain: &[SavedBlock], change: impl FnOnce(&mut SavedBlock)) -> Option<BlockRule> {
+    let (last, earlier) = chain.split_last().unwrap();
+    let mut last = last.clone();
+    change(&mut last);
+    let leaves: Vec<_> = last.transactions.iter().map(|one| tx_leaf(&one.encode())).collect();
+    last.header.tx_root = tx_root(&leaves);
+    let mut machine = elsewhere(ApplyConfig::default());
+    let mut send = |blocks| {
+        let result = restored(&mut machine, restore_in(LOG_EPOCH + 1, blocks));
+        (result, content(&machine))
+    };
+    let (_, before) = send(earlier);
+    match send(std::slice::from_ref(&last)) {
+        (Err(RestoreRefusal::InvalidBlock { rule, .. }), after) => {
+            assert_eq!(after, before, "a rejected block leaves nothing behind");
+            Some(rule)
+        }
+        (result, _) => result.map(|_| None).unwrap(),
+    }
+}
+
+#[test]
+fn restore_rejects_sequence_numbers_that_writes_cannot_produce() {
+    let chain = &saved(&original())[..3];
+    let with = |dedup, assigned| {
+        broken_rule(chain, |block| {
+            let transaction = &mut block.transactions[0];
+            (transaction.dedup, transaction.assigned_sequence) = (dedup, assigned);
+        })
+    };
+    let key = Dedup::IdempotencyKey([3; 16]);
+    assert_eq!(with(key, 3), None);
+    for assigned in [0, 2, 4, u64::MAX - 1, u64::MAX] {
+        assert_eq!(with(key, assigned), Some(BlockRule::Sequence), "{assigned}");
+    }
+    assert_eq!(with(Dedup::Sequence(3), 3), Some(BlockRule::Sequence), "the other mode");
+    let repeated = broken_rule(&chain[..2], |block| block.transactions[1].assigned_sequence = 1);
+    assert_eq!(repeated, Some(BlockRule::Sequence), "within one block");
+}
+
+#[test]
+fn restore_rejects_impossible_times_and_log_positions() {
+    let chain = &saved(&original())[..2];
+    let never = broken_rule(chain, |block| {
+        block.header.timestamp_ns = u64::MAX;
+        block.transactions.iter_mut().for_each(|one| one.timestamp_ns = u64::MAX);
+    });
+    assert_eq!(never, Some(BlockRule::Time));
+    let differs = broken_rule(chain, |block| block.transactions[1].timestamp_ns -= 1);
+    assert_eq!(differs, Some(BlockRule::Time));
+    assert_eq!(broken_rule(chain, |block| block.header.timestamp_ns += 1), Some(BlockRule::Time));
+    assert_eq!(broken_rule(chain, |block| block.header.index = 0), Some(BlockRule::LogPosition));
+    assert_eq!(broken_rule(chain, |block| block.header.term = 0), Some(BlockRule::LogPosition));
+}
+
+#[test]
+fn restore_rejects_recovery_that_does_not_continue_the_chain() {
+    let blocks = saved(&original());
+    let mut machine = elsewhere(ApplyConfig::default());
+    machine.commands(&[restore(&blocks), finish(blocks.last().unwrap())]);
+    let changes: [fn(&mut Recovery); 4] = [
+        |recovery| recovery.log_epoch = 0,
+        |recovery| recovery.log_epoch = u64::MAX,
+        |recovery| recovery.from_height = u64::MAX,
+        |recovery| recovery.from_hash = Digest::ZERO,
+    ];
+    for change in changes {
+        let rule = broken_rule(&saved(&machine), |block| {
+            let AppliedOperation::Recovery(recovery) = &mut block.transactions[0].operations[0]
+            else {
+                panic!("a recovery")
+            };
+            change(recovery);
+        });
+        assert_eq!(rule, Some(BlockRule::Recovery));
+    }
+    let rule = broken_rule(&saved(&machine), |block| {
+        let transaction = &mut block.transactions[0];
+        (transaction.dedup, transaction.assigned_sequence) = (Dedup::Sequence(1), 1);
+    });
+    assert_eq!(rule, Some(BlockRule::Recovery));
+}
+
+#[test]
+fn write_in_the_entry_of_a_recovery_passes_audit_and_restore() {
+    let blocks = saved(&original());
+    let mut machine = elsewhere(ApplyConfig::default());
+    machine.commands(&[restore(&blocks)]);
+    machine.commands(&[finish(blocks.last().unwrap()), command(vault(), &write(&[delete("a")]))]);
+    assert_eq!(machine.replay(vault()).0, []);
+    assert_eq!(broken_rule(&saved(&machine), |_| ()), None);
+}
+
+#[test]
+fn replay_accepts_the_highest_log_index() {
+    let mut blocks = saved(&original());
+    blocks.last_mut().unwrap().header.index = u64::MAX;
+    let mut machine = elsewhere(ApplyConfig::default());
+    machine.commands(&[restore(&blocks)]);
+    let mut next = blocks.last().unwrap().header;
+    (next.height, next.previous_hash) = (next.height + 1, next.block_hash());
+    let findings = machine.replay(vault()).1.block::<Vec<u8>>(&next.encode(), &[]);
+    assert!(findings.iter().any(|one| one.kind.name() == "entry_position"), "{findings:?}");
+}
+
+#[test]
+fn recovery_does_not_take_the_height_of_a_write_in_its_entry() {
+    let close = AdoptVault { released: None, log_epoch: LOG_EPOCH }.encode();
+    let epoch = EPOCH.next().next();
+    let in_epoch = |bytes: Vec<u8>| {
+        Command { owner_epoch: epoch, ..Command::decode(&bytes).unwrap() }.encode()
+    };
+    let refused = Err(RestoreRefusal::OtherChain { height: 0 });
+    for (first, finished) in
+        [(set("a", "1"), refused), (set_if("a", "1", Condition::MustExist), reached(2, true))]
+    {
+        let mut machine = Machine::new();
+        let results = machine.commands(&[
+            command(vault(), &write(&[first])),
+            command_at(vault(), epoch, CommandKind::AdoptVault, &close),
+            in_epoch(finish(&saved(&machine)[0])),
+            in_epoch(command(vault(), &write(&[set("b", "1")]))),
+        ]);
+        assert_eq!(results[2], CommandResult::Restored(finished));
+        machine.check(vault());
+    }
 }
 
 proptest! {

@@ -87,6 +87,7 @@ impl MetadataCommand for BootstrapCluster {
         if legal { Ok(()) } else { Err(InvalidCommand::Founders) }
     }
 
+    #[expect(clippy::expect_used, reason = "`check` runs first")]
     fn write(&self, out: &mut Writer<'_>) {
         out.raw(&self.cluster.0);
         out.u64(self.founded_at_ns);
@@ -145,7 +146,7 @@ impl MetadataCommand for BootstrapCluster {
         let system = ShardEntity { id: ShardId::SYSTEM, epoch: 1, replicas };
         draft.put(shard_key(ShardId::SYSTEM), &system);
         let counters = [
-            (NODE_SEQUENCE, self.founders.len() as u64 + 1),
+            (NODE_SEQUENCE, (self.founders.len() as u64).saturating_add(1)),
             (REPLICA_ID_SEQUENCE, FIRST_REPLICA_ID),
             (NAMESPACE_SEQUENCE, 1),
             (SHARD_SEQUENCE, 1),

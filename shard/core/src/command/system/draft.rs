@@ -19,7 +19,7 @@ use super::entity::{
     FIRST_BUNDLE, SHARD_BY_LOAD_PREFIX, ShardByLoadEntity, ShardVaultsEntity, closing_key,
     shard_by_load_key, shard_vaults_key, vault_sequence,
 };
-use super::result::{PlanError, SystemFault, SystemRefusal, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRefusal, increment, refuse_if};
 use crate::entry::ELASTIC_LEVEL;
 
 /// Most shards that a new vault is spread over, which bounds the rows that are read for it.
@@ -111,7 +111,7 @@ impl<'a> Draft<'a> {
             let key = bundle_key(sequence);
             let read = TrustBundle::decode(&value);
             newest = Some(read.map_err(|source| SystemFault::Entity { key, source })?);
-            sequence += 1;
+            sequence = increment(sequence, "bundle sequence")?;
         }
         newest.ok_or_else(|| SystemFault::Missing { key: bundle_key(FIRST_BUNDLE) })
     }
@@ -209,7 +209,7 @@ impl<'a> Draft<'a> {
     pub(super) fn draw(&mut self, counter: &str) -> Result<u64, SystemFault> {
         let key = sequence_key(counter);
         let SequenceEntity { next } = self.expect(&key)?;
-        let after = next.checked_add(1).ok_or_else(|| impossible(&key, "counter"))?;
+        let after = increment(next, "next ID")?;
         self.put(key, &SequenceEntity { next: after });
         Ok(next)
     }
@@ -229,13 +229,13 @@ impl<'a> Draft<'a> {
     ) -> Result<VaultSearch, SystemFault> {
         let is_vault = |key: &String| key.starts_with(VAULT_PREFIX);
         assert!(!self.changes.keys().any(is_vault), "searched before changes");
-        let (mut count, mut search) = (0, Ok(VaultSearch::Ended));
+        let (mut count, mut search) = (0_usize, Ok(VaultSearch::Ended));
         let after = after.map_or_else(|| VAULT_PREFIX.to_owned(), vault_key);
         self.view.scan_after(VAULT_PREFIX, &after, &mut |key, value| {
             if count == count_max {
                 return false;
             }
-            count += 1;
+            count = count.saturating_add(1);
             search = decode::<VaultEntity>(key, value).map(|entity| match fits(&entity) {
                 true => VaultSearch::Found(entity.vault),
                 false => VaultSearch::Open(entity.vault),
@@ -278,9 +278,10 @@ impl<'a> Draft<'a> {
             emptiest.push((key.to_owned(), value.to_vec()));
             emptiest.len() < seen_max
         })?;
-        let places = (emptiest.len() / 2).max(1) as u64;
-        let place = vault.namespace.0.wrapping_add(vault.vault.0) % places;
-        let Some((key, value)) = emptiest.get(place as usize) else { return Ok(None) };
+        let places = (emptiest.len() / 2) as u64;
+        let place = vault.namespace.0.wrapping_add(vault.vault.0).checked_rem(places).unwrap_or(0);
+        let chosen = usize::try_from(place).ok().and_then(|place| emptiest.get(place));
+        let Some((key, value)) = chosen else { return Ok(None) };
         Ok(Some(decode::<ShardByLoadEntity>(key, value)?.shard))
     }
 
@@ -304,9 +305,10 @@ impl<'a> Draft<'a> {
         let key = shard_vaults_key(shard);
         let Some(ShardVaultsEntity { vaults }) = self.get(&key)? else { return Ok(false) };
         self.delete(closing_key(shard));
-        self.put(key, &ShardVaultsEntity { vaults: vaults + 1 });
+        let more = increment(vaults, "number of vaults")?;
+        self.put(key, &ShardVaultsEntity { vaults: more });
         self.delete(shard_by_load_key(vaults, shard));
-        self.list_by_load(vaults + 1, shard)?;
+        self.list_by_load(more, shard)?;
         Ok(true)
     }
 
@@ -335,10 +337,10 @@ impl<'a> Draft<'a> {
         namespace: NamespaceId,
         count_max: u64,
     ) -> Result<u64, SystemFault> {
-        let mut count = 0;
+        let mut count = 0_u64;
         self.each(&vault_prefix(namespace), |VaultEntity { vault, state, .. }| {
             let is_live = matches!(state, VaultState::Creating | VaultState::Active);
-            count += u64::from(is_live && vault.vault != VaultId(0));
+            count = count.saturating_add(u64::from(is_live && vault.vault != VaultId(0)));
             count < count_max
         })?;
         Ok(count)

@@ -14,7 +14,7 @@ use ledger_types::{OwnerEpoch, ShardId, VaultRef};
 use super::draft::Draft;
 use super::entity::closing_key;
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range, read_list};
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increment, refuse_if};
 use super::shards::{nodes_of, settled_shard};
 use crate::command::adopt_vault::ReleasedTip;
 use crate::entry::ELASTIC_LEVEL;
@@ -85,6 +85,7 @@ impl HandOverEntity {
 impl SystemEntity for HandOverEntity {
     const KIND: &'static str = "hand-over entity";
 
+    #[expect(clippy::expect_used, reason = "`check` or decoding has limited the count")]
     fn write(&self, writer: &mut Writer<'_>) {
         writer.u64(self.id);
         writer.u64(self.source.0);
@@ -131,6 +132,7 @@ impl SystemEntity for HandOverEntity {
 }
 
 /// Writes vaults with their number.
+#[expect(clippy::expect_used, reason = "`check` or decoding has limited the count")]
 pub(super) fn write_vaults(vaults: &[VaultRef], out: &mut Writer<'_>) {
     out.u16(u16::try_from(vaults.len()).expect("a command names few vaults"));
     vaults.iter().for_each(|vault| out.raw(&vault.to_bytes()));
@@ -146,6 +148,7 @@ pub(super) fn read_vaults(
 }
 
 /// Writes the tips of released vaults with their number.
+#[expect(clippy::expect_used, reason = "`check` or decoding has limited the count")]
 fn write_tips(tips: &[ReleasedTip], writer: &mut Writer<'_>) {
     writer.u16(u16::try_from(tips.len()).expect("at most HAND_OVER_VAULTS_MAX"));
     for tip in tips {
@@ -235,7 +238,7 @@ impl MetadataCommand for BeginHandOver {
         let vaults = vaults.collect::<Result<_, _>>()?;
         let counter = sequence_key(HAND_OVER_SEQUENCE);
         let id = draft.get::<SequenceEntity>(&counter)?.map_or(1, |counter| counter.next);
-        draft.put(counter, &SequenceEntity { next: id + 1 });
+        draft.put(counter, &SequenceEntity { next: increment(id, "hand-over ID")? });
         let decision = HandOverDecision::Open;
         let record = HandOverEntity { id, source, target, vaults, decision };
         draft.put(hand_over_key(source), &record);
@@ -263,7 +266,7 @@ fn check_siblings(source: ShardId, target: ShardId, draft: &Draft<'_>) -> Result
         refuse_if(is_recovering, SystemRefusal::ShardRecovers { shard })?;
         nodes.push(nodes_of(&entity));
     }
-    let is_possible = source != target && nodes[0] == nodes[1];
+    let is_possible = source != target && nodes.first() == nodes.last();
     refuse_if(!is_possible, SystemRefusal::NotSiblings { from: source, to: target })
 }
 
@@ -364,6 +367,7 @@ pub(super) fn leave_all(
 }
 
 /// Carries a decision out: each vault gets its next owner and epoch.
+#[expect(clippy::expect_used, reason = "both callers have just set the decision")]
 fn give(record: &HandOverEntity, draft: &mut Draft<'_>) -> Result<(), SystemFault> {
     let source = record.source;
     for moving in &record.vaults {

@@ -14,7 +14,7 @@ use super::entity::{
     DeletionEntity, FIRST_OWNER_EPOCH, NAMESPACE_SEQUENCE, PUBLIC_ID_MAX, namespace_deletion_key,
 };
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
-use super::result::{PlanError, SystemRefusal, SystemResult, refuse_if};
+use super::result::{PlanError, SystemRefusal, SystemResult, increment, refuse_if};
 use super::vaults::{Retention, begin_deletion, place};
 use crate::entry::ELASTIC_LEVEL;
 
@@ -147,7 +147,8 @@ impl MetadataCommand for RenameNamespace {
         check_free(name, draft)?;
         draft.delete(namespace_name_key(&entity.name));
         draft.put(namespace_name_key(name), &NamespaceNameEntity { id: namespace });
-        let (name, config_version) = (name.clone(), entity.config_version + 1);
+        let (name, config_version) =
+            (name.clone(), increment(entity.config_version, "config version")?);
         draft.put(key, &NamespaceEntity { name, config_version, ..entity });
         Ok(SystemResult::NamespaceRenamed { namespace })
     }
@@ -188,7 +189,8 @@ impl MetadataCommand for DeleteNamespace {
         begin_deletion(&own, draft);
         let deletion = DeletionEntity { deleted_at_ns: time_ns };
         draft.put(namespace_deletion_key(namespace), &deletion);
-        let (state, config_version) = (NamespaceState::Deleting, entity.config_version + 1);
+        let (state, config_version) =
+            (NamespaceState::Deleting, increment(entity.config_version, "config version")?);
         draft.put(key, &NamespaceEntity { state, config_version, ..entity });
         Ok(SystemResult::NamespaceDeleting { namespace, deleted_at_ns: time_ns })
     }

@@ -312,6 +312,7 @@ pub(super) fn check_nodes(
 }
 
 /// Writes a set of nodes: `count u16 ‖ node numbers u64`, strictly ascending.
+#[expect(clippy::expect_used, reason = "`check` runs first")]
 pub(super) fn write_nodes(nodes: &BTreeSet<NodeId>, out: &mut Writer<'_>) {
     out.u16(u16::try_from(nodes.len()).expect("checked against CLUSTER_NODES_MAX"));
     nodes.iter().for_each(|node| out.u64(node.0));

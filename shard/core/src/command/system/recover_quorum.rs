@@ -19,7 +19,7 @@ use super::hand_over::{leave_all, read_vaults, write_vaults};
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range, read_list};
 use super::nodes::{check_nodes, read_nodes, write_nodes};
 use super::replicas::{bury, check_epoch};
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increment, refuse_if};
 use super::trust_bundles::{NS_PER_SECOND, put_next_bundle};
 use crate::entry::ELASTIC_LEVEL;
 
@@ -59,6 +59,7 @@ impl MetadataCommand for RecoverQuorum {
         check_range("shards", self.keepers.len() as u64, 0..=KEEPERS_MAX as u64)
     }
 
+    #[expect(clippy::expect_used, reason = "`check` runs first")]
     fn write(&self, out: &mut Writer<'_>) {
         write_nodes(&self.nodes, out);
         out.u16(u16::try_from(self.keepers.len()).expect("checked against KEEPERS_MAX"));
@@ -135,7 +136,7 @@ impl RecoverQuorum {
             (one.role, one.in_old_set, one.in_new_set) = (ReplicaRole::Voter, false, true);
             one.is_added = true;
         }
-        entity.epoch += 1;
+        entity.epoch = increment(entity.epoch, "shard epoch")?;
         let epoch = entity.epoch;
         draft.put(shard_key(shard), &entity);
         if shard == ShardId::SYSTEM {
@@ -179,7 +180,7 @@ fn check_keeper(
 /// True if most voters of the shard are on members of the cluster, in both sets while it changes.
 fn has_majority(entity: &ShardEntity, members: &BTreeSet<NodeId>) -> bool {
     let count = |set: &Vec<NodeId>| set.iter().filter(|node| members.contains(node)).count();
-    entity.voter_sets().iter().all(|set| 2 * count(set) > set.len())
+    entity.voter_sets().iter().all(|set| count(set) > set.len() / 2)
 }
 
 /// A log epoch later than that of every vault, and than those that earlier recoveries have not recorded for theirs yet.
@@ -192,11 +193,13 @@ fn next_log_epoch(draft: &Draft<'_>) -> Result<u64, SystemFault> {
     for recovery in draft.list::<RecoveryEntity>("recovery/")? {
         latest = latest.max(recovery.log_epoch);
     }
-    Ok((draft.time_ns / NS_PER_SECOND).max(latest + 1))
+    Ok((draft.time_ns / NS_PER_SECOND).max(increment(latest, "log epoch")?))
 }
 
 /// Most vaults of one command.
 pub const REOPENED_VAULTS_MAX: usize = 256;
+/// Most lost vaults that one command begins anew. Each takes two of the operations that fit into a transaction.
+const LOST_VAULTS_PER_COMMAND_MAX: usize = 4_096;
 
 /// Gives vaults of a shard that lost its majority the next epoch of their logs, so that clients can tell the loss from
 /// a history that somebody rewrote. The last command ends the recovery.
@@ -250,9 +253,12 @@ impl MetadataCommand for ReopenVaults {
                 if is_old(&vault) && is_used && !self.vaults.contains(&vault.vault) {
                     lost.push(vault);
                 }
-                true
+                lost.len() < LOST_VAULTS_PER_COMMAND_MAX
             })?;
-            draft.delete(recovery_key(shard));
+            // Otherwise the recovery goes on, and the shard's leader repeats the command.
+            if lost.len() < LOST_VAULTS_PER_COMMAND_MAX {
+                draft.delete(recovery_key(shard));
+            }
         }
         let log_epoch = recovery.log_epoch;
         for vault in &self.vaults {
@@ -278,6 +284,9 @@ fn begin_anew(entity: &VaultEntity, log_epoch: u64, draft: &mut Draft<'_>) {
 
 #[cfg(test)]
 mod tests {
+    use ledger_proof::system_entity::SystemEntity as _;
+    use ledger_types::limits::OPERATIONS_MAX;
+
     use super::super::script::{Script, TIME_NS, run};
     use super::*;
 
@@ -384,6 +393,42 @@ mod tests {
         bundle.threshold = ledger_proof::Threshold::Fixed(3);
         script.put_bytes("bundle/1", bundle.encode());
         script.run("recover 2,3 0/1@1 => refused: shard 0 would have 1 voters; it needs 3");
+    }
+
+    #[test]
+    fn reopen_splits_lost_vaults_over_commands_that_fit_a_transaction() {
+        let mut script = Script::new(FIVE);
+        let first = VaultEntity::decode(script.value("vault/1/0").expect("exists")).unwrap();
+        for id in 1..=OPERATIONS_MAX as u64 / 2 {
+            let vault = VaultRef::new(1, id);
+            script.put(&vault_key(vault), &VaultEntity { vault, ..first.clone() });
+        }
+        let epoch = TIME_NS / NS_PER_SECOND;
+        script.run(&format!(
+            "recover 2,3 1/1000@1 3/1008@1  => set
+             reopen 1 last                  => reopened 1
+             keys recovery/                 => recovery/1 recovery/3
+             reopen 1 last                  => reopened 1
+             keys recovery/                 => recovery/3
+             get vault/1/999                => vault 1/999 on 1 epoch 1 Creating log epoch {epoch}"
+        ));
+    }
+
+    #[test]
+    fn recovery_that_exceeds_a_transaction_is_refused() {
+        let mut script = Script::new("found a b c => founded");
+        let replicas =
+            |first| (1..=3).map(move |n| ShardReplica::founding(NodeId(n), ReplicaId(first + n)));
+        let mut keepers = "0/1@1".to_owned();
+        for id in 1..=OPERATIONS_MAX as u64 / 4 {
+            let shard =
+                ShardEntity { id: ShardId(id), epoch: 1, replicas: replicas(10 * id).collect() };
+            script.put(&shard_key(shard.id), &shard);
+            keepers.push_str(&format!(" {id}/{}@1", 10 * id + 1));
+        }
+        script.run(&format!(
+            "recover 2,3 {keepers} => refused: the command would change more than 10000 entities, which is the limit"
+        ));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId};
 use super::draft::Draft;
 use super::entity::REPLICA_ID_SEQUENCE;
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range, read_list};
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increment, refuse_if};
 use super::trust_bundles::put_next_bundle;
 use crate::entry::ELASTIC_LEVEL;
 
@@ -41,9 +41,14 @@ impl MetadataCommand for ChangeReplicas {
         let max = REPLICAS_MAX as u64;
         check_range("replicas to add", add, 0..=max)?;
         check_range("replicas to remove", remove, 0..=max)?;
-        check_range("replicas to add or remove", add + remove, 1..=2 * max)
+        check_range(
+            "replicas to add or remove",
+            add.saturating_add(remove),
+            1..=max.saturating_mul(2),
+        )
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "`check` runs first")]
     fn write(&self, out: &mut Writer<'_>) {
         out.u64(self.shard.0);
         out.u64(self.epoch);
@@ -146,7 +151,7 @@ fn add_to(
 
 /// Stores a shard that is to get other voters, with the next trust bundle if it is `_system`. Returns its new epoch.
 fn put_changing(mut entity: ShardEntity, draft: &mut Draft<'_>) -> Result<u64, SystemFault> {
-    entity.epoch += 1;
+    entity.epoch = increment(entity.epoch, "shard epoch")?;
     if entity.id == ShardId::SYSTEM {
         put_next_bundle(&entity, draft)?;
     }
@@ -165,10 +170,10 @@ fn check_voters(entity: &ShardEntity, draft: &Draft<'_>) -> Result<(), PlanError
     // under both.
     let is_replaced = shard == ShardId::SYSTEM && !new.iter().any(|one| one.in_old_set);
     refuse_if(is_replaced, SystemRefusal::NoVoterStays { shard })?;
-    let mut members = 0;
+    let mut members = 0_usize;
     for replica in &new {
         let node: NodeEntity = draft.expect(&node_key(replica.node))?;
-        members += usize::from(node.state != NodeState::Removed);
+        members = members.saturating_add(usize::from(node.state != NodeState::Removed));
     }
     refuse_if(members <= new.len() / 2, SystemRefusal::NoMajority { shard })
 }
@@ -212,7 +217,7 @@ impl MetadataCommand for FinishChange {
         for one in &mut entity.replicas {
             (one.in_old_set, one.role) = (false, ReplicaRole::Voter);
         }
-        entity.epoch += 1;
+        entity.epoch = increment(entity.epoch, "shard epoch")?;
         let epoch = entity.epoch;
         draft.put(shard_key(shard), &entity);
         Ok(SystemResult::ReplicasChanged { shard, epoch })
@@ -242,6 +247,7 @@ impl MetadataCommand for RemoveTombstones {
         check_range("tombstones", count, 1..=TOMBSTONES_PER_COMMAND_MAX as u64)
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "`check` runs first")]
     fn write(&self, out: &mut Writer<'_>) {
         out.u64(self.node.0);
         out.u16(self.replicas.len() as u16);
@@ -253,7 +259,7 @@ impl MetadataCommand for RemoveTombstones {
 
     fn read(reader: &mut Reader<'_>) -> Result<RemoveTombstones, DecodeError> {
         let node = NodeId(reader.u64("node")?);
-        let limits = (TOMBSTONES_PER_COMMAND_MAX, 2 * size_of::<u64>());
+        let limits = (TOMBSTONES_PER_COMMAND_MAX, size_of::<[u64; 2]>());
         let replicas = read_list(reader, "tombstones", limits, |reader| {
             Ok((ShardId(reader.u64("shard")?), ReplicaId(reader.u64("replica ID")?)))
         })?;
@@ -369,7 +375,7 @@ impl MetadataCommand for FinishReplacement {
                 one.role = ReplicaRole::Voter;
             }
         }
-        entity.epoch += 1;
+        entity.epoch = increment(entity.epoch, "shard epoch")?;
         bury(shard, &leaving, draft)?;
         draft.put(shard_key(shard), &entity);
         Ok(SystemResult::ReplacementFinished { shard, epoch: entity.epoch })

@@ -14,7 +14,7 @@ use super::draft::Draft;
 use super::entity::{NAMESPACE_SEQUENCE, PUBLIC_ID_MAX, pending_key, vault_sequence};
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
 use super::namespaces::check_namespace_name;
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increment, refuse_if};
 use super::trust_bundles::NS_PER_SECOND;
 use super::vaults::{Retention, place};
 use crate::entry::ELASTIC_LEVEL;
@@ -53,7 +53,6 @@ impl MetadataCommand for RestoreVault {
         check_range("vault", self.vault.vault.0, 0..=PUBLIC_ID_MAX)?;
         check_range("next_namespace", self.next_namespace, 1..=NEXT_ID_MAX)?;
         check_range("next_vault", self.next_vault, 1..=NEXT_ID_MAX)?;
-        // Below any that this command assigns, so that a restored vault can be restored again.
         check_range("log_epoch", self.log_epoch, 0..=PUBLIC_ID_MAX)?;
         self.retention.check()
     }
@@ -73,14 +72,18 @@ impl MetadataCommand for RestoreVault {
             };
             return Err(refusal.into());
         }
+        // A quorum recovery gives all vaults of a shard an epoch above the cluster's highest one. With a fixed limit, one
+        // restore at that limit would make their backups unrestorable. Epochs count seconds, so this limit is never near.
+        let too_high = SystemRefusal::LogEpochTooHigh { log_epoch: self.log_epoch };
+        refuse_if(self.log_epoch > draft.time_ns, too_high)?;
         self.see_to_namespace(draft)?;
         place(vault, None, self.retention, draft)?;
         // Two restores of one snapshot must not share an epoch: their logs go on differently.
         let entity: VaultEntity = draft.expect(&vault_key(vault))?;
         let recovery = draft.get::<RecoveryEntity>(&recovery_key(entity.shard))?;
         // Nor one with vaults that a recovery of the shard opens by itself.
-        let recovered = recovery.map_or(0, |recovery| recovery.log_epoch + 1);
-        let log_epoch = (draft.time_ns / NS_PER_SECOND).max(self.log_epoch + 1).max(recovered);
+        let latest = recovery.map_or(0, |recovery| recovery.log_epoch).max(self.log_epoch);
+        let log_epoch = (draft.time_ns / NS_PER_SECOND).max(increment(latest, "log epoch")?);
         // Its shard makes no first block of its own, so nothing is pending.
         draft.delete(pending_key(vault));
         let entity = VaultEntity { state: VaultState::Active, log_epoch, ..entity };
@@ -108,7 +111,7 @@ impl RestoreVault {
         let is_first = self.vault.vault == VaultId(0);
         refuse_if(!is_first, SystemRefusal::UnknownNamespace { namespace })?;
         draft.add_namespace(namespace, &self.name);
-        raise(draft, NAMESPACE_SEQUENCE, self.next_namespace.max(namespace.0 + 1))?;
+        raise(draft, NAMESPACE_SEQUENCE, self.next_namespace.max(namespace.0.saturating_add(1)))?;
         Ok(())
     }
 }
@@ -144,6 +147,15 @@ mod tests {
              keys pending/              =>
              vault 7                    => vault 7/6 on 2 epoch 1 pending created
              namespace globex           => namespace 9 on shard 1"
+        ));
+    }
+
+    #[test]
+    fn restore_rejects_log_epoch_that_would_exhaust_those_of_other_vaults() {
+        let (next, max) = (TIME_NS + 1, PUBLIC_ID_MAX);
+        Script::new(TWO_SHARDS).run(&format!(
+            "restore 7/0 acme epoch={max} => refused: log epoch {max} is higher than any that a cluster can have assigned by now
+             restore 7/0 acme epoch={TIME_NS} => restore 7/0 log epoch {next} created"
         ));
     }
 

@@ -274,6 +274,10 @@ pub enum SystemRefusal {
     TooManyGrants { max: u64 },
     #[error("nobody could administer the closed cluster")]
     NoAdmin,
+    #[error("the command would change more than {max} entities, which is the limit")]
+    TooManyChanges { max: u64 },
+    #[error("log epoch {log_epoch} is higher than any that a cluster can have assigned by now")]
+    LogEpochTooHigh { log_epoch: u64 },
 }
 
 /// Why a command cannot be planned. Fatal to the replica: either all others fail too, or this one is damaged.
@@ -291,6 +295,14 @@ pub enum SystemFault {
     Entity { key: String, source: DecodeError },
     #[error("directory entity {key} is missing")]
     Missing { key: String },
+    /// No sequence of commands gets there, so the stored value is corrupt.
+    #[error("the {counter} in a directory entity is at its maximum")]
+    Overflow { counter: &'static str },
+}
+
+/// The next value of a stored counter.
+pub(super) fn increment(value: u64, counter: &'static str) -> Result<u64, SystemFault> {
+    value.checked_add(1).ok_or(SystemFault::Overflow { counter })
 }
 
 /// Why the plan of a command ends early.

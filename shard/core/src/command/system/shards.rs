@@ -58,7 +58,7 @@ impl MetadataCommand for CreateShards {
             draft.add_shard_load(id);
             created.push(id);
         }
-        Ok(SystemResult::ShardsReady { data_shards: existing + missing, created })
+        Ok(SystemResult::ShardsReady { data_shards: existing.saturating_add(missing), created })
     }
 }
 
@@ -73,6 +73,11 @@ struct Placement {
     replicas: BTreeMap<NodeId, u64>,
 }
 
+#[expect(
+    clippy::arithmetic_side_effects,
+    clippy::expect_used,
+    reason = "counts and chooses among entities in memory"
+)]
 impl Placement {
     fn new<'s>(
         mut nodes: Vec<NodeEntity>,

@@ -12,7 +12,7 @@ use ledger_proof::trust::{BundleVoter, TrustBundle};
 use super::draft::Draft;
 use super::entity::FIRST_BUNDLE;
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
-use super::result::{SystemFault, SystemRefusal, SystemResult};
+use super::result::{SystemFault, SystemRefusal, SystemResult, increment};
 
 /// A trust bundle is valid for ten years of 365 days.
 pub(super) const BUNDLE_LIFE_SECONDS: u64 = 10 * 365 * 24 * 60 * 60;
@@ -35,7 +35,7 @@ pub(super) fn put_next_bundle(
     }
     voters.sort_unstable_by_key(|voter| voter.node);
     let issued_at = draft.time_ns / NS_PER_SECOND;
-    let sequence = newest.sequence + 1;
+    let sequence = increment(newest.sequence, "bundle sequence")?;
     let expires_at = issued_at.saturating_add(BUNDLE_LIFE_SECONDS);
     let bundle = TrustBundle { sequence, issued_at, expires_at, voters, ..newest };
     draft.put_bytes(bundle_key(sequence), bundle.encode());

@@ -16,7 +16,7 @@ use super::entity::{
     vault_deletion_key, vault_sequence,
 };
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increment, refuse_if};
 
 /// Which blocks of a vault keep their bodies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -121,10 +121,10 @@ fn next_vault_id(namespace: NamespaceId, draft: &mut Draft<'_>) -> Result<VaultI
         refuse_if(id > PUBLIC_ID_MAX, SystemRefusal::IdsExhausted)?;
         let vault = VaultRef { namespace, vault: VaultId(id) };
         if draft.get::<VaultEntity>(&vault_key(vault))?.is_none() {
-            draft.put(sequence, &SequenceEntity { next: id + 1 });
+            draft.put(sequence, &SequenceEntity { next: increment(id, "next ID")? });
             return Ok(vault.vault);
         }
-        id += 1;
+        id = increment(id, "next ID")?;
     }
 }
 
@@ -277,7 +277,7 @@ fn end_namespace(own: VaultRef, draft: &mut Draft<'_>) -> Result<(), SystemFault
     let key = namespace_key(own.namespace);
     let entity: NamespaceEntity = draft.expect(&key)?;
     draft.delete(namespace_name_key(&entity.name));
-    let config_version = entity.config_version + 1;
+    let config_version = increment(entity.config_version, "config version")?;
     draft.put(key, &NamespaceEntity { state: NamespaceState::Deleted, config_version, ..entity });
     Ok(())
 }

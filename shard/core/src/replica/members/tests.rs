@@ -55,6 +55,21 @@ fn an_epoch_is_noted_and_no_change_follows_a_lower_one() {
 }
 
 #[test]
+fn conf_change_beyond_the_member_limit_changes_nothing() {
+    let mut replica = leader(&[1, 2, 3], &[]);
+    let before = replica.conf_state();
+    let added = (10..).take(MEMBERS_MAX).map(|id| single(ConfChangeType::AddLearnerNode, id));
+    let mut change = ConfChangeV2 { changes: added.collect(), ..ConfChangeV2::default() };
+    change.set_transition(ConfChangeTransition::Explicit);
+    let data = change.encode_to_vec();
+    let (index, term, kind) = (9, 1, EntryKind::ConfChangeV2);
+    let entries = vec![LogEntry { index, term, kind, data, checksum: None }];
+    let mut committed = CommittedEntries { shard: SHARD, entries, members: Vec::new() };
+    replica.take_members_over(&mut committed);
+    assert_eq!(committed.members[0].conf_state, before);
+}
+
+#[test]
 fn voters_only_leave_only_come_or_are_all_exchanged() {
     for (promote, remove, voters) in [
         (&[][..], &[2, 3][..], &[1][..]),
