@@ -182,10 +182,10 @@ pub(crate) fn needed(bundle: &TrustBundle) -> String {
 
 /// How long ago something was signed.
 pub(crate) fn age(unix_seconds: u64) -> String {
-    let signed = UNIX_EPOCH + Duration::from_secs(unix_seconds);
-    match signed.elapsed() {
-        Ok(age) => format!("{} s ago", age.as_secs()),
-        Err(_) => "just now".to_owned(),
+    let signed = UNIX_EPOCH.checked_add(Duration::from_secs(unix_seconds));
+    match signed.and_then(|signed| signed.elapsed().ok()) {
+        Some(age) => format!("{} s ago", age.as_secs()),
+        None => "just now".to_owned(),
     }
 }
 

@@ -88,7 +88,7 @@ impl ReplicaReader<'_> {
         let mut pauses = self.client.transport.pauses();
         loop {
             let tip = self.tip().await?;
-            if tip.height + 1 >= size {
+            if tip.height.saturating_add(1) >= size {
                 return Ok(tip);
             }
             if !pauses.wait().await {

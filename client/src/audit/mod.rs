@@ -208,7 +208,7 @@ impl Audit {
     pub async fn follow(&mut self, notice: &BlockNotice) {
         let Some((mut attempt, source)) = self.accepted.take() else { return };
         let known = attempt.findings.len();
-        let size = notice.height + 1;
+        let size = notice.height.saturating_add(1);
         if let Err(error) = self.read_on(&mut attempt, &source, size, &mut |_| {}).await {
             self.note(Some(&source.name), &error);
         }

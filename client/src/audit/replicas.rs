@@ -37,7 +37,7 @@ pub(super) async fn compare(
     // A lagging replica is compared up to its tip while the audit waits for it.
     let tip = reader.tip().await?;
     report.tip = Some(tip);
-    let common = size.min(tip.height + 1);
+    let common = size.min(tip.height.saturating_add(1));
     let first = if truth.all_blocks { 0 } else { common - 1 };
     let mut state_root = None;
     let mut height = first;

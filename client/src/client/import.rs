@@ -94,7 +94,8 @@ impl Client {
         };
         let mut progress = import.begin();
         import.reopen(&mut progress).await?;
-        import.next = import.durable + 1;
+        import.next =
+            import.durable.checked_add(1).ok_or(ClientError::Malformed("durable chunk"))?;
         Ok(import)
     }
 }
@@ -127,7 +128,7 @@ impl Import {
         }
         let number = self.next;
         let chunk = wire_chunk(number, chunk);
-        self.next += 1;
+        self.next = self.next.saturating_add(1);
         self.bytes += chunk.encoded_len();
         if let Some(stream) = &self.stream {
             stream.send(Part::Chunk(chunk.clone()));
