@@ -1,4 +1,5 @@
-//! What the fuzz targets do with their input: one function for each decoder of external bytes.
+//! What the fuzz targets do with their input: one function for each decoder of external bytes, and one that applies
+//! sequences of commands.
 //!
 //! Owns the properties that every decoder must have: it returns a value or a typed error and never panics, it accepts
 //! only the canonical encoding of a value, and decoding an encoded value gives the same value. Must never do I/O or
@@ -6,6 +7,7 @@
 //! tests of this crate, on the files in `fuzz/corpus/`.
 
 mod checkpoints;
+mod commands;
 mod edge;
 mod error;
 mod log;
@@ -42,6 +44,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "checkpoint", run: checkpoints::checkpoint },
     Target { name: "checkpoint_rows", run: checkpoints::rows },
     Target { name: "client_requests", run: wire::client_requests },
+    Target { name: "command_sequence", run: commands::sequence },
     Target { name: "genesis", run: trust::genesis },
     Target { name: "key_proof", run: proofs::key_proof },
     Target { name: "list_proof", run: proofs::list_proof },

@@ -143,6 +143,15 @@ fn raft_messages_with_numbers_at_their_ends_keep_the_properties() {
     assert!(broken.is_empty(), "{} messages break something:{shown}", broken.len());
 }
 
+#[test]
+fn random_command_sequences_keep_the_properties() {
+    let _alone = alone();
+    let target = TARGETS.iter().find(|target| target.name == "command_sequence").expect("a target");
+    for input in ends::choices(1, 300) {
+        run(target, "a drawn sequence", &input).unwrap_or_else(|broken| panic!("{broken}"));
+    }
+}
+
 /// Tests the checks themselves: a target that panics and one that allocates too much are both detected.
 #[test]
 fn bad_decoders_are_caught() {

@@ -4,6 +4,7 @@
 /// Targets that check signatures or run a cluster: maximum number of damaged variants per file, evenly selected.
 const COSTLY: &[(&str, usize)] = &[
     ("appended_entry", 150),
+    ("command_sequence", 10),
     ("raft_messages", 150),
     ("receipt", 60),
     ("saved_proof", 60),

@@ -18,6 +18,13 @@ pub(crate) fn messages(seed: u64, count: usize) -> Vec<Vec<u8>> {
     (0..count).map(|_| (0..draw.of(&[1, 1, 2, 4])).flat_map(|_| draw.message()).collect()).collect()
 }
 
+/// Random inputs for a target that reads its input as a series of choices, the same for the same seed.
+pub(crate) fn choices(seed: u64, count: usize) -> Vec<Vec<u8>> {
+    let mut draw = Draw(seed);
+    let mut input = || (0..draw.of(&[200, 600, 1500])).map(|_| draw.below(256) as u8).collect();
+    (0..count).map(|_| input()).collect()
+}
+
 /// A simple random number generator (SplitMix64).
 struct Draw(u64);
 
