@@ -102,7 +102,7 @@ pub fn repository_file(path: &str) -> PathBuf {
 }
 
 fn build_programs() {
-    let mut cargo = Command::new(env!("CARGO"));
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["build-programs", "--quiet", "--target-dir"]).arg(target_directory());
     // Cargo sets these for the test, and a build script that watches one would run again, with all its dependents.
     for (name, _) in std::env::vars_os() {
