@@ -54,7 +54,7 @@ fn vault_of(shard: u64) -> VaultRef {
 #[derive(Default)]
 struct Network {
     handles: Mutex<BTreeMap<NodeId, ShardHandle>>,
-    /// Shards whose next snapshot in this data directory is corrupted after its verification.
+    /// Shards whose snapshots in this data directory are corrupted after their verification.
     spoiled: Mutex<BTreeMap<ShardId, PathBuf>>,
 }
 
@@ -83,12 +83,20 @@ impl SnapshotFetcher for Courier {
         std::thread::spawn(move || {
             let (shard, id) = (manifest.shard, manifest.id);
             let verified = bring(&manifest, &there, &here).is_ok();
-            if verified && let Some(data) = network.spoiled.lock().unwrap().remove(&shard) {
-                let file = data.join("snapshots/in").join(id.to_string()).join("1");
-                let mut bytes = fs::read(&file).unwrap();
-                *bytes.last_mut().unwrap() ^= 1;
-                fs::write(&file, bytes).unwrap();
+            let mut spoiled = network.spoiled.lock().unwrap();
+            // A change of leader discards a received snapshot, so corrupting only the first one is not enough.
+            if here.status(shard).is_some_and(|status| status.is_damaged) {
+                spoiled.remove(&shard);
             }
+            if verified && let Some(data) = spoiled.get(&shard) {
+                let file = data.join("snapshots/in").join(id.to_string()).join("1");
+                // The driver deletes the file if another snapshot has superseded this one.
+                if let Ok(mut bytes) = fs::read(&file) {
+                    *bytes.last_mut().unwrap() ^= 1;
+                    let _ = fs::write(&file, bytes);
+                }
+            }
+            drop(spoiled);
             here.snapshot_fetched(shard, id, verified);
         });
     }

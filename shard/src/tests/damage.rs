@@ -167,13 +167,13 @@ fn another_snapshot_comes(mode: DriverMode) {
     all.start_node(victim);
     all.commit(&writes(written, 10));
     all.wait_until_quiescent();
+    wait_until("no replica is damaged", || {
+        SHARDS.iter().all(|&shard| !all.status(victim, shard).is_damaged)
+    });
     all.assert_equal_state();
     let metrics = all.metrics(victim);
     let groups = SHARDS.len() as u64;
     assert_eq!((metrics.replicas_damaged, metrics.replicas_rebuilt), (groups, groups));
-    wait_until("no replica is damaged", || {
-        SHARDS.iter().all(|&shard| !all.status(victim, shard).is_damaged)
-    });
     // The next start has nothing left to do.
     all.kill(victim);
     all.start_node(victim);

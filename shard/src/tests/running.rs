@@ -50,7 +50,7 @@ impl RunningCluster {
         &self.nodes[&node].1
     }
 
-    /// Corrupts the next snapshot of each shard that this node receives, after its verification.
+    /// Corrupts the snapshots that this node receives, after their verification, until one fails to install.
     pub(super) fn spoil_snapshots(&self, node: u64) {
         let spoiled = SHARDS.map(|shard| (ShardId(shard), self.directory(node)));
         self.network.spoiled.lock().unwrap().extend(spoiled);
