@@ -81,7 +81,9 @@ impl Call {
     {
         let (remaining, mut request) = self.forwarded(&remote, messages)?;
         request.metadata_mut().remove(GRPC_TIMEOUT);
-        let RemoteNode { shard, leader, channel } = remote;
+        let RemoteNode { shard, leader, .. } = remote;
+        let channel =
+            self.context.channels.stream_channel(&leader.address).ok_or_else(malformed_address)?;
         let answer = async {
             let (mut client, path) = connect(channel, method.path()).await?;
             client.streaming(request, path, BoundedCodec::default()).await
@@ -165,8 +167,8 @@ impl Call {
     }
 
     pub(super) fn there(&self, shard: ShardId, leader: Target) -> Result<Place, Failure> {
-        let channel = self.context.channels.channel(&leader.address);
-        let channel = channel.ok_or_else(|| Failure::not_ready("a node's address is malformed"))?;
+        let channel =
+            self.context.channels.channel(&leader.address).ok_or_else(malformed_address)?;
         Ok(Place::There(RemoteNode { shard, leader, channel }))
     }
 
@@ -290,6 +292,10 @@ fn with_metadata<Q>(
     }
     request.set_timeout(remaining);
     request
+}
+
+fn malformed_address() -> Failure {
+    Failure::not_ready("a node's address is malformed")
 }
 
 /// A client for one call.

@@ -2,6 +2,9 @@
 //!
 //! Owns the connection settings, the pool, the checksum that is added to each message, and the proof that a node sends it:
 //! a client's forwarded request must not change on the way. Raft's messages have their own connections and checksums.
+//!
+//! Relayed streams use a second connection. A client that stops reading leaves its stream's data in the connection's
+//! flow-control window, which would otherwise block every other request to that node (head-of-line blocking).
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -11,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
 use ledger_proto::message_sums::{HAS_CHECKSUMS, with_checksums};
+use ledger_types::limits::STREAMS_PER_CONNECTION_MAX;
 use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
@@ -25,15 +29,20 @@ use super::forwarding_proof::{MEMBER, MemberPass};
 pub struct ChannelPool {
     pass: MemberPass,
     channels: Mutex<BTreeMap<String, NodeChannel>>,
+    stream_channels: Mutex<BTreeMap<String, NodeChannel>>,
 }
 
 /// HTTP/2 flow-control window, large enough that a batch never waits for a window update.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+/// Flow-control window of a relayed stream: the memory that it holds while its client does not read.
+const RELAY_WINDOW_BYTES: u32 = 256 * 1024;
+/// Flow-control window of a connection for relayed streams. Unread streams cannot exhaust it, so they block no others.
+const RELAY_CONNECTION_WINDOW_BYTES: u32 = RELAY_WINDOW_BYTES * STREAMS_PER_CONNECTION_MAX as u32;
 
 impl ChannelPool {
     /// Channels on which this node proves that it sends the requests.
     pub fn new(pass: MemberPass) -> ChannelPool {
-        ChannelPool { pass, channels: Mutex::default() }
+        ChannelPool { pass, ..ChannelPool::default() }
     }
 
     /// The channel to `address` (host:port); connects on first use. `None` if the address is malformed.
@@ -43,12 +52,31 @@ impl ChannelPool {
 
     /// The same to a node that the others reach at `advertised`, for which the proofs are made.
     pub fn channel_as(&self, address: &str, advertised: &str) -> Option<NodeChannel> {
-        let mut channels = self.channels.lock();
+        self.pooled(&self.channels, address, advertised, |endpoint| endpoint)
+    }
+
+    /// The channel to `address` for streams that are relayed to clients. `None` if the address is malformed.
+    pub fn stream_channel(&self, address: &str) -> Option<NodeChannel> {
+        self.pooled(&self.stream_channels, address, address, |endpoint| {
+            endpoint
+                .initial_stream_window_size(RELAY_WINDOW_BYTES)
+                .initial_connection_window_size(RELAY_CONNECTION_WINDOW_BYTES)
+        })
+    }
+
+    fn pooled(
+        &self,
+        pool: &Mutex<BTreeMap<String, NodeChannel>>,
+        address: &str,
+        advertised: &str,
+        configure: fn(Endpoint) -> Endpoint,
+    ) -> Option<NodeChannel> {
+        let mut channels = pool.lock();
         if let Some(channel) = channels.get(address) {
             return Some(channel.clone());
         }
-        let (channel, pass) = (endpoint(address)?.connect_lazy(), self.pass.to(advertised));
-        let channel = NodeChannel { channel, pass };
+        let channel = configure(endpoint(address)?).connect_lazy();
+        let channel = NodeChannel { channel, pass: self.pass.to(advertised) };
         channels.insert(address.to_owned(), channel.clone());
         Some(channel)
     }

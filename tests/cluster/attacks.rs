@@ -140,6 +140,30 @@ async fn answers_that_nobody_reads_take_a_part_of_the_memory() {
     assert_given_back(&cluster).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_relayed_streams_do_not_block_forwarded_requests() {
+    let cluster = Cluster::start(3).await;
+    let vault = cluster.vaults("relayed", 1).await[0];
+    for number in 0..12 {
+        let key = format!("large/{number}");
+        cluster.node(0).put_in_time(vault, &key, &vec![7; MIB as usize]).await;
+    }
+    let follower = (cluster.leader_of(vault).await + 1) % 3;
+    let consistency = v1::ReadConsistency::Linearizable.into();
+    let export = v1::ExportBulkRequest { consistency, ..about(vault) }.encode_to_vec();
+    let address = cluster.servers[follower].spec().grpc_addr;
+    let unread =
+        UnreadAnswers::open(address, "/ledger.v1.Ledger/ExportBulk", &export, 4).await.unwrap();
+    assert_eq!(unread.bodies.len(), 4, "{:?}", unread.refused);
+    // As many bytes as the exports have, so that these fill their flow-control windows meanwhile.
+    let node = cluster.node(follower);
+    for _ in 0..48 {
+        // Shorter than the time after which a node ends an unread stream.
+        let read = eventually("a forwarded read", || node.read(vault, "large/0"));
+        tokio::time::timeout(WAIT_MAX / 2, read).await.expect("the read is blocked");
+    }
+}
+
 /// Restarts a node with a limit of open files that it cannot raise.
 async fn restart_with_files(cluster: &mut Cluster, number: usize, files: usize) {
     cluster.servers[number].stop().await.unwrap();

@@ -1,4 +1,4 @@
-//! All attacks at once on every node, beside an honest client: briefly in every test run, and for as long as wanted
+//! All attacks at once on every node, beside an honest client: briefly in `make test-all`, and for as long as wanted
 //! with `cargo xtask hostile`.
 
 use std::collections::BTreeSet;
