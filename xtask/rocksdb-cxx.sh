@@ -6,7 +6,7 @@
 # The files in rocksdb-unused.txt, whose code the linker would discard, become empty objects too.
 # Finished groups are kept outside the clone and the target directory, so no build compiles them twice.
 #
-# Sources, definitions and flags are those that the crate's own build script passes. Files of other crates, and what
+# Sources, definitions and flags are those that the crate's own build script passes, plus hardware CRC32C. Files of other crates, and what
 # build scripts ask a compiler, go to the real compiler as they are. Left out are debug information and the optimization
 # level of the cargo profile: a store that is compiled for debugging helps nobody, and all profiles share one.
 #
@@ -41,6 +41,14 @@ is_rocksdb_source() { # FILE
 
 digest() {
     if command -v sha256sum >/dev/null; then sha256sum; else shasum -a 256; fi | cut -c 1-32
+}
+
+# Enables the CRC32C instruction. x86-64-v2 includes it; on ARMv8 RocksDB detects it at run time.
+crc_flags() {
+    case "${CARGO_CFG_TARGET_ARCH:-}" in
+    x86_64) echo -msse4.2 ;;
+    aarch64) echo -march=armv8-a+crc+crypto ;;
+    esac
 }
 
 headers() {
@@ -135,7 +143,7 @@ if [[ "${group[0]:-}" != "$source_file" ]]; then
 fi
 
 # Paths into a target directory stay out of the cache's key; the headers that lie there are part of it.
-flags=(-O2 -w) key=("$CARGO_PKG_VERSION" "$(cat "${group[@]}" | digest)" "$(headers | digest)") previous=""
+flags=(-O2 -w $(crc_flags)) key=("$CARGO_PKG_VERSION" "$(crc_flags)" "$(cat "${group[@]}" | digest)" "$(headers | digest)") previous=""
 for argument in "$@"; do
     case "$previous $argument" in
     "-o "* | "-c "* | " -o" | " -c") ;;
