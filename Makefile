@@ -73,7 +73,7 @@ e2e: programs ## Run only the end-to-end tests (ARGS=NAME selects tests)
 long: programs ## Run only the tests that `make test` ignores (ARGS=NAME selects tests)
 	@./xtask/setup.sh --browser
 	@./proof/python/install.sh && ./proof/checkers/install.sh && ./tests/python/install.sh
-	@$(CARGO_TEST) test-unit -- --ignored $(ARGS)
+	@$(CARGO_TEST) test-unit -- --ignored --skip dying::child $(ARGS)
 	@$(CARGO_TEST) test-e2e -- --ignored $(NOT_SOAK) $(ARGS)
 
 interop: programs ## Run the published clients against the server

@@ -15,7 +15,6 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use ledger_client::files::FILE_MODE;
 use rustix::process::{Pid, Signal, kill_process};
 use thiserror::Error;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -173,7 +172,7 @@ impl Server {
     pub fn resume(&mut self) -> Result<(), ProcessError> {
         assert!(self.child.is_none(), "node {} runs already", self.spec.name);
         let path = &self.spec.log_file;
-        let opened = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(path);
+        let opened = OpenOptions::new().create(true).append(true).mode(0o600).open(path);
         let log = opened.map_err(ProcessError::system(format!("open {}", path.display())))?;
         let copy = log.try_clone().map_err(ProcessError::system("share the log file"))?;
         // In its own process group: this process decides which of the terminal's signals to pass on.

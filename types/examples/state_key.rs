@@ -2,7 +2,7 @@
 //!
 //! `cargo run -p ledger-types --example state_key doc:plan viewer user:alice`
 
-#![expect(clippy::print_stdout, reason = "a command-line example")]
+#![expect(clippy::print_stdout, clippy::disallowed_methods, reason = "a command-line example")]
 
 use ledger_types::StateKey;
 

@@ -28,7 +28,7 @@ impl Cluster {
     /// Bootstraps a cluster of the given program and waits until all nodes serve. Settings are environment variables.
     /// Panics if the program is missing or the cluster does not start.
     pub async fn start(program: &Path, nodes: usize, settings: &[(&str, &str)]) -> Cluster {
-        assert!(program.exists(), "{} is not built: make build", program.display());
+        assert!(program.exists(), "{} is not built: make programs", program.display());
         let slot = CLUSTER_SLOTS.acquire().await.expect("the semaphore is never closed");
         let folder = tempfile::tempdir().expect("a directory for temporary files");
         let mut specs = process::plan(program, folder.path(), nodes).expect("free ports");

@@ -76,7 +76,8 @@ async fn create(
     scratch: &Path,
 ) -> Result<(Measure, Manifest), Failure> {
     let connection = connect(global, scratch).await?;
-    let (out, measure, manifest) = write(&connection.client, options, BufWriter::new(out)).await?;
+    let written = Box::pin(write(&connection.client, options, BufWriter::new(out)));
+    let (out, measure, manifest) = written.await?;
     let committed = out.into_inner().map_err(io::Error::from).and_then(Output::commit);
     committed.map_err(|error| Failure::file(&options.file, &error))?;
     Ok((measure, manifest))
