@@ -5,14 +5,17 @@
 
 #![expect(clippy::disallowed_methods, reason = "logs of child processes and /proc, not arguments")]
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -32,6 +35,8 @@ const LOG_TAIL_BYTES: u64 = 4_000;
 /// again.
 const PORT_FIRST: u32 = 20_000;
 const PORT_COUNT: u32 = 12_000;
+/// Ports that a process claims at once.
+const PORT_BLOCK_LEN: u16 = 50;
 
 /// Why a process is not in the expected state.
 #[derive(Debug, Error)]
@@ -119,7 +124,20 @@ pub fn plan(binary: &Path, root: &Path, nodes: usize) -> Result<Vec<ServerSpec>,
     Ok((0..nodes).map(spec).collect())
 }
 
-/// Unused ports. No two calls in one process return the same ones.
+/// Claims the block of ports around `port` until this process exits; false if another process has it. A TCP port is free
+/// while its node restarts, so the claim is a UDP socket on the block's first port.
+fn claim_port_block(port: u16) -> bool {
+    static CLAIMS: Mutex<BTreeMap<u16, UdpSocket>> = Mutex::new(BTreeMap::new());
+    let first = port - port % PORT_BLOCK_LEN;
+    match CLAIMS.lock().unwrap_or_else(PoisonError::into_inner).entry(first) {
+        Entry::Occupied(_) => true,
+        Entry::Vacant(claim) => {
+            UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).map(|socket| claim.insert(socket)).is_ok()
+        }
+    }
+}
+
+/// Unused ports. No other call returns the same ones, in this process or in another that runs at the same time.
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let offset = std::process::id().wrapping_mul(97);
@@ -130,7 +148,7 @@ pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
         }
         let step = offset.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
         let port = u16::try_from(PORT_FIRST + step % PORT_COUNT).expect("the range is below 65536");
-        if reserve_port(port).is_ok() {
+        if claim_port_block(port) && reserve_port(port).is_ok() {
             ports.push(port);
         }
     }
@@ -357,6 +375,17 @@ mod tests {
         ports.sort_unstable();
         ports.dedup();
         assert_eq!(ports.len(), 16);
+    }
+
+    #[test]
+    fn port_block_is_claimed_by_one_process() {
+        let port = free_ports(1).unwrap()[0];
+        assert!(UdpSocket::bind((Ipv4Addr::LOCALHOST, port - port % PORT_BLOCK_LEN)).is_err());
+        let below_range = (10_000..PORT_FIRST as u16).step_by(PORT_BLOCK_LEN.into());
+        let mut foreign =
+            below_range.filter_map(|port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok());
+        let foreign = foreign.next().unwrap();
+        assert!(!claim_port_block(foreign.local_addr().unwrap().port() + 1));
     }
 
     #[tokio::test]
