@@ -74,7 +74,7 @@ impl StateTree {
                 size_of::<Box<[u8]>>() + ALLOCATION_BYTES + self.leaves[index].len()
             }
             Node::Bucket(index) => {
-                size_of::<Bucket>() + ALLOCATION_BYTES + self.buckets[index].prefix.len()
+                size_of::<Bucket>() + ALLOCATION_BYTES + self.buckets[index].heap_bytes()
             }
             _ => size_of::<super::StoredPage>(),
         }
@@ -101,7 +101,7 @@ impl StateTree {
                 let prefix = bits::prefix(self.some_key(node), prefix_bits);
                 self.release(node, false);
                 let leaf_count = leaf_count as u16;
-                let bucket = self.new_bucket(Bucket { prefix, prefix_bits, leaf_count });
+                let bucket = self.new_bucket(Bucket::stored(prefix, prefix_bits, leaf_count));
                 self.set_slot(bucket, hash, false);
             } else {
                 for side in [0, 1] {
@@ -114,7 +114,7 @@ impl StateTree {
 
     /// Frees a subtree. The pages inside a stored one stay on disk; if a bucket contains the root of a former page, the
     /// next flush retires that page.
-    fn release(&mut self, node: NodeId, is_stored: bool) {
+    pub(super) fn release(&mut self, node: NodeId, is_stored: bool) {
         let mut stack = vec![node];
         while let Some(node) = stack.pop() {
             match node.view() {

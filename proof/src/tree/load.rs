@@ -82,10 +82,10 @@ pub(super) enum RowsAt {
     Tip,
 }
 
-/// A leaf read from its row.
-struct RowLeaf {
-    key: Box<[u8]>,
-    hash: Digest,
+/// A leaf of a bucket that is being loaded.
+pub(super) struct BucketLeaf {
+    pub(super) key: Box<[u8]>,
+    pub(super) hash: Digest,
 }
 
 /// A completed subtree.
@@ -159,7 +159,7 @@ impl StateTree {
                     let after = separators.get(number + 1).copied().unwrap_or(0);
                     let prefix_bits = entry.separator.max(after) + 1;
                     let leaf_count = entry.leaf_count as u16;
-                    self.new_bucket(Bucket { prefix, prefix_bits, leaf_count })
+                    self.new_bucket(Bucket::stored(prefix, prefix_bits, leaf_count))
                 }
                 EntryKind::Page { id, height } => {
                     let leaf_count = entry.leaf_count;
@@ -196,12 +196,15 @@ impl StateTree {
         store: &dyn TreeStore,
         rows: RowsAt,
     ) -> Result<NodeId, ReadFault> {
-        let Bucket { prefix, prefix_bits, leaf_count } = self.free_bucket(bucket_index);
+        let Bucket { prefix, prefix_bits, leaf_count, packed } = self.free_bucket(bucket_index);
         let leaf_count = u64::from(leaf_count);
-        let leaves = read_leaves(&prefix, prefix_bits, store, rows)?;
+        let leaves = match packed.is_empty() {
+            true => read_leaves(&prefix, prefix_bits, store, rows)?,
+            false => super::pack::unpack(&packed)?,
+        };
         let mut assembly = Assembly::new();
         let mut before: Option<u32> = None;
-        for RowLeaf { key, hash } in leaves {
+        for BucketLeaf { key, hash } in leaves {
             let separator = match before {
                 None => 0,
                 Some(before) => bits::first_difference(&self.leaves[before], &key)
@@ -239,7 +242,7 @@ fn read_leaves(
     prefix_bits: u16,
     store: &dyn TreeStore,
     rows: RowsAt,
-) -> Result<Vec<RowLeaf>, ReadFault> {
+) -> Result<Vec<BucketLeaf>, ReadFault> {
     let mut leaves = Vec::new();
     let mut fault = None;
     store.scan(prefix, &mut |key, record| {
@@ -255,7 +258,7 @@ fn read_leaves(
             return false;
         }
         let hash = hash::state_leaf(key, &hash::plain(record));
-        leaves.push(RowLeaf { key: key.into(), hash });
+        leaves.push(BucketLeaf { key: key.into(), hash });
         true
     })?;
     match fault {

@@ -5,6 +5,8 @@
 //! *pages* (stored runs of branches above buckets). Every loaded bucket and page is hashed and compared with its
 //! parent's hash.
 //!
+//! Large trees keep most buckets in memory in a packed form, which saves reading them from the rows.
+//!
 //! Pages may lag behind the rows. The anchor written with them contains their height; after a crash the tree is opened
 //! at the anchor and [`StateTree::reconcile`]d with the keys that later blocks changed. A tree can be opened at any
 //! earlier height in the same manner: at an anchor whose pages still exist, with rows as of that height.
@@ -21,6 +23,7 @@ mod list_proof;
 mod list_prove;
 mod load;
 mod nodes;
+mod pack;
 mod page;
 #[cfg(test)]
 mod tests;
@@ -144,8 +147,10 @@ pub struct StateTree {
     generation: u32,
     /// The path from the root to the last visited position.
     path: Vec<Step>,
-    /// Bytes of the keys of leaves and the prefixes of buckets.
+    /// Bytes of the keys of leaves, and of the prefixes and packed leaves of buckets.
     key_bytes: usize,
+    /// With more leaves than this, a flush packs the buckets of the pages that it writes.
+    pack_above_leaves: u64,
 }
 
 impl StateTree {
@@ -165,6 +170,7 @@ impl StateTree {
             generation: 0,
             path: Vec::new(),
             key_bytes: 0,
+            pack_above_leaves: pack::PACK_ABOVE_LEAVES,
         }
     }
 
@@ -178,7 +184,7 @@ impl StateTree {
             _ if anchor.leaf_count == 0 => NodeId::EMPTY,
             None => {
                 let leaf_count = u16::try_from(anchor.leaf_count).expect("an anchor is checked");
-                tree.new_bucket(Bucket { prefix: Box::default(), prefix_bits: 0, leaf_count })
+                tree.new_bucket(Bucket { leaf_count, ..Bucket::default() })
             }
             Some((id, height)) => {
                 let leaf_count = anchor.leaf_count;
@@ -487,7 +493,7 @@ impl StateTree {
     }
 
     fn new_bucket(&mut self, bucket: Bucket) -> NodeId {
-        self.key_bytes += bucket.prefix.len();
+        self.key_bytes += bucket.heap_bytes();
         NodeId::bucket(self.buckets.insert(bucket))
     }
 
@@ -498,7 +504,7 @@ impl StateTree {
 
     fn free_bucket(&mut self, index: u32) -> Bucket {
         let bucket = self.buckets.remove(index);
-        self.key_bytes -= bucket.prefix.len();
+        self.key_bytes -= bucket.heap_bytes();
         bucket
     }
 

@@ -109,6 +109,20 @@ pub(super) struct Bucket {
     /// a deletion moves the bucket up, because the rows of the deleted keys may still exist.
     pub(super) prefix_bits: u16,
     pub(super) leaf_count: u16,
+    /// Its leaves, if they are still in memory in packed form; otherwise empty.
+    pub(super) packed: Box<[u8]>,
+}
+
+impl Bucket {
+    /// A bucket that has to be read from the rows.
+    pub(super) fn stored(prefix: Box<[u8]>, prefix_bits: u16, leaf_count: u16) -> Bucket {
+        Bucket { prefix, prefix_bits, leaf_count, packed: Box::default() }
+    }
+
+    /// Bytes of its allocations. Size classes round the packed leaves up by about an eighth.
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.prefix.len() + self.packed.len() + self.packed.len() / 8
+    }
 }
 
 /// A stored page, whether or not its branches are loaded.

@@ -209,10 +209,11 @@ impl Replica {
     }
 }
 
-fn run(seed: u64, steps: u64) {
+fn run(seed: u64, steps: u64, pack_above_leaves: u64) {
     let mut dice = Dice(seed | 1);
     let mut replica = Replica::new();
     for step in 0..steps {
+        replica.tree.pack_above_leaves = pack_above_leaves;
         match dice.roll(12) {
             0..=5 => {
                 let deletes_of_ten = dice.roll(10);
@@ -258,8 +259,31 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
     fn any_history_has_the_root_of_the_definition(seed in any::<u64>()) {
-        run(seed, 30);
+        run(seed, 30, u64::MAX);
     }
+
+    #[test]
+    fn packed_tree_has_the_root_of_the_definition(seed in any::<u64>()) {
+        run(seed, 30, 0);
+    }
+}
+
+#[test]
+fn packed_tree_needs_less_than_half_the_memory_and_reads_no_rows() {
+    const KEYS: u64 = 5_000;
+    let key = |number: u64| format!("\x01account:{:08x}", number * 2_654_435_761 % (1 << 32));
+    let all =
+        |version| (0..KEYS).map(move |number| (key(number).into_bytes(), Some(record(version))));
+    let mut replica = Replica::new();
+    replica.tree.pack_above_leaves = KEYS - 1;
+    replica.block(all(1).collect());
+    let loaded_bytes = replica.tree.memory_bytes();
+    replica.flush();
+    let packed_bytes = replica.tree.memory_bytes();
+    assert!(2 * packed_bytes < loaded_bytes, "{packed_bytes} of {loaded_bytes} bytes");
+    replica.rows = Rows::default();
+    replica.block(all(2).collect());
+    replica.check_root();
 }
 
 /// Grows to four levels of pages, then deletes nearly all keys.
