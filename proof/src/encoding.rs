@@ -326,7 +326,8 @@ impl<'a> Writer<'a> {
 /// byte.
 pub mod hash {
     use ledger_types::Digest;
-    use sha2::{Digest as _, Sha256};
+
+    use crate::sha256::sha256;
 
     /// First byte of hashed list entries and state records.
     const LEAF: u8 = 0x00;
@@ -339,7 +340,7 @@ pub mod hash {
 
     /// SHA-256 of the unmodified bytes: record hashes, value hashes, key hashes.
     pub fn plain(data: &[u8]) -> Digest {
-        Digest(Sha256::digest(data).into())
+        sha256(&[data])
     }
 
     /// The root of an empty list or tree, `SHA-256("")`.
@@ -349,10 +350,7 @@ pub mod hash {
 
     /// `H(0x00 ‖ data)`: the hash of a transaction, a block header or a state leaf's data.
     pub fn leaf(data: &[u8]) -> Digest {
-        let mut hasher = Sha256::new();
-        hasher.update([LEAF]);
-        hasher.update(data);
-        Digest(hasher.finalize().into())
+        sha256(&[&[LEAF], data])
     }
 
     /// `H(0x01 ‖ left ‖ right)`: an inner node of a transaction tree or block log.

@@ -21,6 +21,7 @@ pub mod replay;
 pub mod rfc9162;
 pub mod saved_block;
 pub mod saved_proof;
+mod sha256;
 pub mod system_entity;
 pub mod tiles;
 pub mod transaction;
