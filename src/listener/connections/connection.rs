@@ -26,6 +26,7 @@ use tokio::time::Sleep;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use super::Connections;
+use super::coalesce::WriteBuffer;
 use crate::error::Failure;
 use crate::metrics::RefusalMetrics;
 
@@ -67,6 +68,8 @@ pub struct Connection {
     /// `None` once it has been evicted.
     displaced: Option<oneshot::Receiver<()>>,
     greeting: Option<Greeting>,
+    /// Only for HTTP/2, whose task always ends a poll with a read.
+    unsent: Option<WriteBuffer>,
 }
 
 impl Connection {
@@ -80,7 +83,9 @@ impl Connection {
         let time = Duration::from_millis(HANDSHAKE_MS_MAX);
         let greeting =
             Greeting { handshake, bytes: 0, time_is_up: Box::pin(tokio::time::sleep(time)) };
-        Connection { socket, caller, displaced: Some(displaced), greeting: Some(greeting) }
+        let unsent = (handshake == Handshake::Http2)
+            .then(|| WriteBuffer::new(caller.hold_anyway(Side::Client, 0)));
+        Connection { socket, caller, displaced: Some(displaced), greeting: Some(greeting), unsent }
     }
 
     /// The other end.
@@ -110,6 +115,16 @@ impl Connection {
         match &mut self.socket {
             Socket::Open(stream) => Some(stream),
             Socket::Opening(_) | Socket::Failed => None,
+        }
+    }
+
+    /// The write buffer and its stream, once the connection is open.
+    fn buffered(&mut self) -> Option<(&mut WriteBuffer, &mut Box<dyn ByteStream>)> {
+        match (&mut self.unsent, &mut self.socket) {
+            (Some(unsent), Socket::Open(stream)) if self.greeting.is_none() => {
+                Some((unsent, stream))
+            }
+            _ => None,
         }
     }
 
@@ -162,6 +177,11 @@ impl AsyncRead for Connection {
             Some(stream) => Pin::new(stream).poll_read(context, buffer),
             None => Poll::Ready(Ok(())),
         };
+        if polled.is_pending()
+            && let Some((unsent, stream)) = self.buffered()
+        {
+            unsent.on_idle(stream, context)?;
+        }
         if let Some(greeting) = &mut self.greeting {
             greeting.bytes += buffer.filled().len() - before;
         }
@@ -187,6 +207,9 @@ impl AsyncWrite for Connection {
         if matches!(self.socket, Socket::Opening(_)) && self.poll_end(context) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
+        if let Some((unsent, stream)) = self.buffered() {
+            return unsent.poll_write(stream, context, parts);
+        }
         match ready!(self.poll_stream(context))? {
             Some(stream) => Pin::new(stream).poll_write_vectored(context, parts),
             None => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
@@ -198,12 +221,15 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Before the handshake is over nothing was written.
+        // Buffered writes are left to `WriteBuffer::on_idle`. Before the handshake is over nothing was written.
         self.open_stream()
             .map_or(Poll::Ready(Ok(())), |stream| Pin::new(stream).poll_flush(context))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some((unsent, stream)) = self.buffered() {
+            ready!(unsent.poll_drain(stream, context))?;
+        }
         let stream = self.open_stream();
         stream.map_or(Poll::Ready(Ok(())), |stream| Pin::new(stream).poll_shutdown(context))
     }
@@ -458,6 +484,7 @@ mod tests {
             caller,
             displaced: Some(displaced),
             greeting: Some(greeting),
+            unsent: None,
         };
         let refused = connection.write_all(b"settings").await.unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::TimedOut);
