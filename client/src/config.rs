@@ -12,9 +12,8 @@ use ledger_types::limits::CLIENT_ID_BYTES_MAX;
 use crate::error::ClientError;
 use crate::transport::retry::RetryPolicy;
 
-/// From this many writes in progress on, writes use streams by default: enough that a stream is shared, few enough that
-/// a busy service gets there.
-const STREAM_WRITES_FROM: usize = 32;
+/// By default a write uses a stream whenever another one is in flight.
+const STREAM_WRITES_FROM: usize = 2;
 
 /// Where the client's trust in a cluster comes from.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -10,7 +10,7 @@ mod link;
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -33,6 +33,8 @@ use link::Link;
 const SAME_EVENT: Duration = Duration::from_millis(10);
 /// Vaults whose last failure is remembered; above this the memory is cleared.
 const VAULTS_MAX: usize = 4_096;
+/// After a node or a proxy has refused to open a stream, writes are sent as unary calls for this long.
+const UNARY_FALLBACK_TIME: Duration = Duration::from_secs(10);
 
 /// Limits for the writes in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,7 +73,16 @@ struct Entry {
     /// When the current attempt times out.
     until: Instant,
     reply: oneshot::Sender<Result<CallAnswer<v1::WriteResponse>, ClientError>>,
+    when_dropped: WhenDropped,
     _room: (OwnedSemaphorePermit, OwnedSemaphorePermit),
+}
+
+/// What happens to a write whose caller has stopped waiting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum WhenDropped {
+    Continue,
+    /// It is not retried, like a unary call.
+    Cancel,
 }
 
 /// State shared by the clones of a pipeline and its links.
@@ -91,11 +102,13 @@ struct Links {
     links: HashMap<Arc<str>, Arc<Link>>,
     /// No more writes will be submitted.
     is_closed: bool,
+    /// Until then no stream is used.
+    unary_until: Option<Instant>,
 }
 
 /// Exists as long as writes can be submitted.
 #[derive(Debug)]
-pub(crate) struct OpenPipeline {
+struct OpenPipeline {
     shared: Arc<PipelineState>,
 }
 
@@ -153,10 +166,10 @@ impl WritePipeline {
         let write = shared.writes.clone().acquire_owned().await.expect(never_closed);
         let bytes = shared.bytes.clone().acquire_many_owned(weight).await.expect(never_closed);
         let progress = shared.transport.begin(CallKind::of(method::WRITE, Some(vault)));
-        Ok(shared.send(body, progress, (write, bytes)))
+        Ok(shared.send(body, progress, WhenDropped::Continue, (write, bytes)))
     }
 
-    /// Submits an encoded write if the window has room for it now.
+    /// Submits an encoded write if the window has room for it now. It is not retried once its result is dropped.
     pub(crate) fn try_submit(&self, progress: Progress, body: Bytes) -> Option<PendingWrite> {
         let shared = &self.0.shared;
         if body.len() > REQUEST_BYTES_MAX {
@@ -165,16 +178,7 @@ impl WritePipeline {
         let weight = u32::try_from(body.len().clamp(1, shared.bytes_max)).ok()?;
         let write = shared.writes.clone().try_acquire_owned().ok()?;
         let bytes = shared.bytes.clone().try_acquire_many_owned(weight).ok()?;
-        Some(shared.send(body, progress, (write, bytes)))
-    }
-
-    /// The pipeline that this refers to, if it still exists.
-    pub(crate) fn upgrade(weak: &Weak<OpenPipeline>) -> Option<WritePipeline> {
-        weak.upgrade().map(WritePipeline)
-    }
-
-    pub(crate) fn downgrade(&self) -> Weak<OpenPipeline> {
-        Arc::downgrade(&self.0)
+        Some(shared.send(body, progress, WhenDropped::Cancel, (write, bytes)))
     }
 }
 
@@ -210,16 +214,23 @@ impl PipelineState {
         self: &Arc<Self>,
         body: Bytes,
         progress: Progress,
+        when_dropped: WhenDropped,
         room: (OwnedSemaphorePermit, OwnedSemaphorePermit),
     ) -> PendingWrite {
         let (reply, answer) = oneshot::channel();
         let (progress, until) = (Box::new(progress), Instant::now());
-        self.dispatch(Entry { body, progress, until, reply, _room: room });
+        self.dispatch(Entry { body, progress, until, reply, when_dropped, _room: room });
         PendingWrite { answer }
     }
 
     /// Sends a write to the next node to try, if there is time left.
     fn dispatch(self: &Arc<Self>, mut entry: Entry) {
+        if entry.when_dropped == WhenDropped::Cancel && entry.reply.is_closed() {
+            return;
+        }
+        if self.links.lock().unary_until.is_some_and(|until| Instant::now() < until) {
+            return self.send_unary(entry);
+        }
         let node = self.transport.choose(&mut entry.progress);
         match entry.progress.attempt_limit() {
             Ok(limit) => entry.until = Instant::now() + limit,
@@ -236,6 +247,25 @@ impl PipelineState {
         let address = node.address().into();
         let link = Link::start(self.clone(), node, entry, links.is_closed);
         links.links.insert(address, link);
+    }
+
+    /// Stops using streams for a while, and sends the writes of one that was refused before it was read.
+    fn fall_back_to_unary(self: &Arc<Self>, entries: impl Iterator<Item = Entry>) {
+        self.links.lock().unary_until = Some(Instant::now() + UNARY_FALLBACK_TIME);
+        entries.for_each(|entry| self.dispatch(entry));
+    }
+
+    fn send_unary(self: &Arc<Self>, mut entry: Entry) {
+        let shared = self.clone();
+        tokio::spawn(async move {
+            let body = entry.body.clone();
+            let call = shared.transport.resume(method::WRITE, &mut entry.progress, body);
+            let outcome = tokio::select! {
+                outcome = call => outcome,
+                () = entry.reply.closed(), if entry.when_dropped == WhenDropped::Cancel => return,
+            };
+            entry.finish(outcome);
+        });
     }
 
     /// Resends a write after a failed attempt, or reports its final outcome.

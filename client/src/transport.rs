@@ -133,14 +133,23 @@ impl Transport {
         kind: CallKind,
         request: Bytes,
     ) -> Result<CallAnswer<R>, ClientError> {
-        let mut progress = self.begin(kind);
+        self.resume(method, &mut self.begin(kind), request).await
+    }
+
+    /// Makes the remaining attempts of a call.
+    pub(crate) async fn resume<Q: BoundedMessage, R: BoundedMessage>(
+        &self,
+        method: Method<Q, R>,
+        progress: &mut Progress,
+        request: Bytes,
+    ) -> Result<CallAnswer<R>, ClientError> {
         let send = |node: Arc<Node>, limit| {
             let body = request.clone();
             async move { node.call(method, body, limit, false).await }
         };
-        let response = self.attempts(&mut progress, send).await?;
+        let response = self.attempts(progress, send).await?;
         let (shard, leader) = reported_leader(response.metadata());
-        self.leaders().learn(kind.route, shard, leader);
+        self.leaders().learn(progress.kind.route, shard, leader);
         let earlier_may_happen = progress.may_have_happened;
         Ok(CallAnswer { answer: response.into_inner(), earlier_may_happen })
     }

@@ -227,6 +227,22 @@ async fn plain_writes_share_a_stream_while_many_are_in_flight() {
 }
 
 #[tokio::test]
+async fn streamed_write_falls_back_to_unary_when_stream_is_refused() {
+    for refusal in [Status::unimplemented("no route"), Status::resource_exhausted("no stream")] {
+        let (node, address) = start().await;
+        *node.stream_refusal.lock() = Some(refusal);
+        node.writes.answer(|_, _| Ok(written(7)));
+        let mut config = config(&[&address]);
+        config.stream_writes_from = 1;
+        let client = Client::connect(config).await.unwrap();
+        for _ in 0..3 {
+            assert_eq!(client.write(VAULT, set("1")).await.unwrap().height, 7);
+        }
+        assert_eq!((node.streams_opened.load(Ordering::SeqCst), node.writes.count()), (1, 3));
+    }
+}
+
+#[tokio::test]
 async fn a_write_that_went_by_stream_keeps_its_own_deadline_and_its_meaning() {
     let (node, address) = start().await;
     let mut config = config(&[&address]);

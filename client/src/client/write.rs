@@ -11,7 +11,7 @@ use crate::transport::progress::CallKind;
 
 impl Client {
     /// Applies operations in order as one transaction: all of them take effect, or none. While this client and its
-    /// clones have many writes in progress
+    /// clones have several writes in flight
     /// ([`ClientConfig::stream_writes_from`](crate::ClientConfig::stream_writes_from)), further ones share one stream
     /// to each leader, with the same semantics and deadlines.
     pub async fn write(

@@ -3,15 +3,14 @@
 //! Owns the count of a client's writes and the pipeline that they share. Must never make one write wait for another: a
 //! write bypasses a full pipeline, and keeps the deadline of its own call.
 
-use std::sync::Weak;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use ledger_proto::method;
 use ledger_types::VaultRef;
-use parking_lot::Mutex;
 
-use super::{OpenPipeline, PipelineOptions, WritePipeline};
+use super::{PipelineOptions, WritePipeline};
 use crate::error::ClientError;
 use crate::transaction::WriteAck;
 use crate::transport::Transport;
@@ -23,8 +22,8 @@ pub(crate) struct InFlightWrites {
     count: AtomicUsize,
     /// From this many writes on they share streams.
     streams_from: usize,
-    /// Lives as long as a write that uses it: a client without writes keeps no stream open.
-    pipeline: Mutex<Weak<OpenPipeline>>,
+    /// Its streams close by themselves when they are idle.
+    pipeline: OnceLock<WritePipeline>,
 }
 
 /// A write in progress; dropping it ends the count.
@@ -38,7 +37,7 @@ pub(crate) struct InFlightWrite<'a> {
 impl InFlightWrites {
     /// No writes yet. From `streams_from` on they share streams.
     pub(crate) fn new(streams_from: usize) -> InFlightWrites {
-        InFlightWrites { count: AtomicUsize::new(0), streams_from, pipeline: Mutex::default() }
+        InFlightWrites { count: AtomicUsize::new(0), streams_from, pipeline: OnceLock::new() }
     }
 
     /// Counts a write until the returned value is dropped.
@@ -53,22 +52,9 @@ impl InFlightWrites {
         vault: VaultRef,
         body: &Bytes,
     ) -> Option<Result<WriteAck, ClientError>> {
-        let pipeline = self.shared_pipeline(transport);
+        let create = || WritePipeline::new(transport.clone(), PipelineOptions::default());
         let progress = transport.begin(CallKind::of(method::WRITE, Some(vault)));
-        let outcome = pipeline.try_submit(progress, body.clone())?.await;
-        // Dropped only after the write, so that the streams stay open until then.
-        drop(pipeline);
-        Some(outcome)
-    }
-
-    fn shared_pipeline(&self, transport: &Transport) -> WritePipeline {
-        let mut place = self.pipeline.lock();
-        if let Some(pipeline) = WritePipeline::upgrade(&place) {
-            return pipeline;
-        }
-        let pipeline = WritePipeline::new(transport.clone(), PipelineOptions::default());
-        *place = pipeline.downgrade();
-        pipeline
+        Some(self.pipeline.get_or_init(create).try_submit(progress, body.clone())?.await)
     }
 }
 

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use tokio_stream::Stream;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{Entry, PipelineState};
 use crate::error::ServerError;
@@ -203,7 +203,8 @@ async fn serve(link: Arc<Link>, shared: Arc<PipelineState>, node: Arc<Node>) {
                     shared.dispatch(entry);
                 }
             }
-            Err(status) => {
+            Err(StreamError::Refused) => shared.fall_back_to_unary(sent.into_iter().chain(waiting)),
+            Err(StreamError::Failed(status)) => {
                 for entry in sent {
                     shared.failed(entry, &node, Failure::from_status(&status));
                 }
@@ -216,12 +217,29 @@ async fn serve(link: Arc<Link>, shared: Arc<PipelineState>, node: Arc<Node>) {
     }
 }
 
+/// Why a stream ended early.
+enum StreamError {
+    /// The node has no room for another stream, or a proxy does not route it. No write was read.
+    Refused,
+    Failed(Status),
+}
+
+impl StreamError {
+    fn of_opening(status: Status) -> StreamError {
+        let is_refusal = matches!(Failure::from_status(&status), Failure::Refused(_));
+        match status.code() {
+            Code::ResourceExhausted | Code::Unimplemented if is_refusal => StreamError::Refused,
+            _ => StreamError::Failed(status),
+        }
+    }
+}
+
 /// Serves one stream from its opening to its end.
 async fn one_stream(
     link: &Arc<Link>,
     shared: &Arc<PipelineState>,
     node: &Arc<Node>,
-) -> Result<(), Status> {
+) -> Result<(), StreamError> {
     let requests = Requests { link: link.clone(), stream: link.state.lock().stream };
     let opening = node.exchange(method::WRITE_STREAM, requests);
     let mut opening = pin!(opening);
@@ -229,7 +247,7 @@ async fn one_stream(
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut answers = loop {
         tokio::select! {
-            opened = &mut opening => break opened?.into_inner(),
+            opened = &mut opening => break opened.map_err(StreamError::of_opening)?.into_inner(),
             _ = ticker.tick() => {
                 give_up_late(link, shared, node);
                 // No caller waits for it any more.
@@ -243,7 +261,7 @@ async fn one_stream(
     let mut last_used = Instant::now();
     loop {
         tokio::select! {
-            message = answers.message() => match message? {
+            message = answers.message() => match message.map_err(StreamError::Failed)? {
                 Some(message) => take_answer(message, link, shared, node),
                 None => return Ok(()),
             },

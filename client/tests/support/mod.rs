@@ -108,6 +108,8 @@ pub struct Node {
     pub exports: Calls<v1::ExportBulkRequest, Vec<Result<v1::ExportBulkResponse, Status>>>,
     /// Streams of writes opened so far.
     pub streams_opened: AtomicUsize,
+    /// If set, streams of writes are refused with this status.
+    pub stream_refusal: Mutex<Option<Status>>,
 }
 
 /// Answers the messages of a stream as the test specifies, until an answer is an error.
@@ -315,6 +317,9 @@ impl Ledger for Node {
         request: Request<Streaming<v1::WriteStreamRequest>>,
     ) -> Result<Response<Self::WriteStreamStream>, Status> {
         self.streams_opened.fetch_add(1, Ordering::SeqCst);
+        if let Some(refusal) = self.stream_refusal.lock().clone() {
+            return Err(refusal);
+        }
         let inbound = request.into_inner();
         let noted = |message: &v1::WriteStreamRequest, answer: v1::WriteStreamResponse| {
             v1::WriteStreamResponse { correlation_id: message.correlation_id, ..answer }
