@@ -4,11 +4,9 @@
 
 use std::path::{Path, PathBuf};
 
-/// Default cache size, as a fraction of the memory: one part in this many.
-const CACHE_PART: u64 = 32;
-/// Smallest and largest default cache, in bytes.
-const CACHE_MIN: u64 = 64 << 20;
-const CACHE_MAX: u64 = 512 << 20;
+const MIB: u64 = 1 << 20;
+/// Memory that is left to the process itself, to Raft and to the queues between its threads.
+const RESERVED_BYTES: u64 = 320 * MIB;
 
 /// Default memory for requests, as a fraction of the memory, and its minimum in bytes.
 const REQUESTS_PART: u64 = 8;
@@ -24,10 +22,27 @@ pub fn available_bytes() -> u64 {
     limits.fold(total, u64::min)
 }
 
-/// Default size of a cache in bytes, on a machine with this much memory.
-pub(super) fn default_cache_bytes(memory_bytes: u64) -> usize {
-    let bytes = (memory_bytes / CACHE_PART).clamp(CACHE_MIN, CACHE_MAX);
-    usize::try_from(bytes).expect("at most half a gibibyte")
+/// Default size of the tree cache in bytes: two fifths of the unreserved memory. 2 GiB then hold ten million keys.
+pub(super) fn default_tree_cache_bytes(memory_bytes: u64) -> usize {
+    addressable((unreserved_bytes(memory_bytes) / 5 * 2).max(64 * MIB))
+}
+
+/// Default size of RocksDB's block cache in bytes. The kernel's page cache is behind it.
+pub(super) fn default_block_cache_bytes(memory_bytes: u64) -> usize {
+    addressable((unreserved_bytes(memory_bytes) / 8).max(32 * MIB))
+}
+
+/// Default size of all memtables in bytes. Larger ones gain little and lengthen recovery.
+pub(super) fn default_write_buffer_bytes(memory_bytes: u64) -> usize {
+    addressable((unreserved_bytes(memory_bytes) / 12).clamp(32 * MIB, 128 * MIB))
+}
+
+fn unreserved_bytes(memory_bytes: u64) -> u64 {
+    memory_bytes.saturating_sub(RESERVED_BYTES)
+}
+
+fn addressable(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
 /// Default memory for client requests in bytes, on a machine with this much memory.
@@ -88,10 +103,16 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_is_a_part_of_the_memory_within_bounds() {
-        for (memory, cache) in [(0, 64), (1 << 30, 64), (8 << 30, 256), (1 << 40, 512)] {
-            assert_eq!(default_cache_bytes(memory), cache << 20);
+    fn default_budgets_use_the_memory_and_fit_into_it() {
+        for memory in [512 * MIB, 2 << 30, 64 << 30] {
+            let stores =
+                [default_tree_cache_bytes, default_block_cache_bytes, default_write_buffer_bytes];
+            let total = stores.iter().map(|of| of(memory) as u64).sum::<u64>()
+                + default_request_bytes(memory);
+            assert!((memory / 3..memory * 3 / 4).contains(&total), "{total} of {memory} bytes");
         }
+        assert!(default_tree_cache_bytes(2 << 30) > 10_000_000 * 70);
+        assert_eq!(default_tree_cache_bytes(0), 64 << 20, "the memory is unknown");
         for (memory, requests) in [(0, 64), (256 << 20, 64), (2 << 30, 256)] {
             assert_eq!(default_request_bytes(memory), requests << 20);
         }

@@ -12,7 +12,10 @@ use ledger_shard::DriverMode;
 
 use super::DefaultValue::{Derived, Written};
 use super::address::{advertised, headless_service, host_port, host_ports};
-use super::memory::{default_cache_bytes, default_request_bytes};
+use super::memory::{
+    default_block_cache_bytes, default_request_bytes, default_tree_cache_bytes,
+    default_write_buffer_bytes,
+};
 use super::parse::{
     address, bytes, checked_name, driver_mode, flag, log_format, node_name, note_threshold, number,
     optional, or_default, path, seconds_or_never, threads,
@@ -158,26 +161,26 @@ settings! {
     driver_mode: DriverMode {
         env: "LEDGER_DRIVER_MODE", flag: "driver-mode",
         default: Written("inline"),
-        doc: "`inline`: one thread runs Raft, log and state machine; `staged`: one thread each",
+        doc: "`inline`: the Raft thread also writes the log; `staged`: the log has its own thread",
         parse: |text, _| driver_mode(text),
     }
     write_buffer_bytes: usize {
         env: "LEDGER_WRITE_BUFFER_BYTES", flag: "write-buffer-bytes",
-        default: Written("67108864"),
+        default: Derived("a twelfth of the memory above 320 MiB, 32 to 128 MiB"),
         doc: "Bytes of memory for writes that are not flushed to table files",
-        parse: |text, _| bytes(text),
+        parse: |text, machine| or_default(text, default_write_buffer_bytes(machine.memory_bytes), bytes),
     }
     block_cache_bytes: usize {
         env: "LEDGER_BLOCK_CACHE_BYTES", flag: "block-cache-bytes",
-        default: Derived("a 32nd of the memory, 64 to 512 MiB"),
+        default: Derived("an eighth of the memory above 320 MiB, at least 32 MiB"),
         doc: "Bytes of RocksDB's block cache",
-        parse: |text, machine| or_default(text, default_cache_bytes(machine.memory_bytes), bytes),
+        parse: |text, machine| or_default(text, default_block_cache_bytes(machine.memory_bytes), bytes),
     }
     tree_cache_bytes: usize {
         env: "LEDGER_TREE_CACHE_BYTES", flag: "tree-cache-bytes",
-        default: Derived("a 32nd of the memory, 64 to 512 MiB"),
-        doc: "Bytes of cache for state trees, about 170 per key. Vaults that do not fit take far fewer writes",
-        parse: |text, machine| or_default(text, default_cache_bytes(machine.memory_bytes), bytes),
+        default: Derived("two fifths of the memory above 320 MiB, at least 64 MiB"),
+        doc: "Bytes of cache for state trees, about 70 per key in large vaults and 170 in small ones. Vaults that do not fit take far fewer writes",
+        parse: |text, machine| or_default(text, default_tree_cache_bytes(machine.memory_bytes), bytes),
     }
     namespace_operations_per_second: u64 {
         env: "LEDGER_NAMESPACE_OPERATIONS_PER_SECOND", flag: "namespace-operations-per-second",

@@ -8,7 +8,7 @@ use ledger_shard_core::disks::RoomLimits;
 use ledger_shard_core::view::Family;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType,
-    DBRecoveryMode, LogLevel, Options, WriteBufferManager,
+    DBRecoveryMode, DataBlockIndexType, LogLevel, Options, WriteBufferManager,
 };
 
 use super::error::{OpenError, engine};
@@ -231,14 +231,23 @@ fn family_options(family: Family, config: &StoreConfig, memory: &SharedMemory) -
     options.set_level_zero_file_num_compaction_trigger(files);
     options.set_level_zero_slowdown_writes_trigger(4 * files);
     options.set_level_zero_stop_writes_trigger(8 * files);
-    // Log entries are short-lived; compressing what is about to be deleted is wasted work.
-    let compression = match family {
-        Family::Raft => DBCompressionType::None,
-        _ => DBCompressionType::Lz4,
-    };
-    options.set_compression_type(compression);
+    // Upper levels are rewritten soon, and the last one has nine tenths of the data. Log entries never live long.
+    options.set_compression_type(DBCompressionType::None);
+    if family != Family::Raft {
+        options.set_bottommost_compression_type(DBCompressionType::Lz4);
+    }
+    if has_point_lookups(family) {
+        // New keys and fresh idempotency keys are absent, and a filter answers that without a skiplist search.
+        options.set_memtable_prefix_bloom_ratio(0.02);
+        options.set_memtable_whole_key_filtering(true);
+    }
     options.set_block_based_table_factory(&table(family, memory));
     options
+}
+
+/// True for the families in which every write looks up its keys.
+fn has_point_lookups(family: Family) -> bool {
+    matches!(family, Family::Latest | Family::Sessions)
 }
 
 fn is_append_only(family: Family) -> bool {
@@ -264,6 +273,9 @@ fn table(family: Family, memory: &SharedMemory) -> BlockBasedOptions {
         _ => 8 * KIB,
     };
     table.set_block_size(block_bytes);
+    if has_point_lookups(family) {
+        table.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
+    }
     if matches!(family, Family::Latest | Family::Sessions | Family::Blocks | Family::Vaults) {
         table.set_bloom_filter(10.0, false);
         table.set_optimize_filters_for_memory(true);
