@@ -4,7 +4,7 @@
 
 use ledger_shard_core::apply::{CommandResult, NewBlock, RecordedCheckpoint};
 use ledger_shard_core::effects::{FetchSnapshot, OutMessage, Refusal};
-use ledger_types::ShardId;
+use ledger_types::{ShardId, VaultRef};
 
 /// An applied command: its log position and its result.
 #[derive(Clone, PartialEq, Debug)]
@@ -53,6 +53,12 @@ pub trait BlockListener: Send + Sync {
     /// These blocks are visible to all reads that start from now on. Those of a vault come in order, but a replica that was
     /// rebuilt reports some of them again.
     fn blocks(&self, blocks: &[NewBlock]);
+
+    /// True if somebody waits for the vault's next block. Its entries are then applied without delay. Called on the
+    /// driver's thread.
+    fn is_watched(&self, _vault: VaultRef) -> bool {
+        false
+    }
 
     /// These signed checkpoints were recorded, and their roots match the log here.
     fn checkpoints(&self, _checkpoints: &[RecordedCheckpoint]) {}

@@ -1,37 +1,42 @@
-//! The event loop that runs a node's shards: receive events, run one step, execute its effects. Log writes and applies
-//! happen in stages, on the same thread or on threads of their own.
+//! The event loop that runs a node's shards: receive events, run one step, execute its effects. Log writes happen on the
+//! same thread or on their own; committed entries go to the apply thread.
 //!
 //! Owns the callers that wait for answers, and the limits of what the stages may have outstanding. Must never make the
 //! core's decisions: it only executes effects, in their order, and reports back. Nor may it reorder a stage's batches.
 
+mod log_stage;
+mod proposals;
 mod replicas;
 mod start;
 
 use std::collections::HashMap;
-use std::io;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use ledger_shard_core::NodeCore;
-use ledger_shard_core::effects::{Effects, FetchLog, Input, Token};
+use crossbeam::channel::{Receiver, RecvTimeoutError};
+use ledger_shard_core::effects::{Effects, Input, RaftMessage, Token};
+use ledger_shard_core::{NodeCore, brings_data};
 use ledger_types::ShardId;
 
+use crate::apply_worker::ApplySender;
 use crate::callbacks::{Outbox, SnapshotFetcher};
 use crate::clock::Clock;
+use crate::crash_point;
 use crate::damage::DamagedReplicas;
 use crate::handle::StatusWriter;
 use crate::ingress::{Event, ExclusiveJob, Permit, ReadWaiter, WriteWaiter};
 use crate::metrics::Metrics;
 use crate::refusals::Refusals;
-use crate::snapshots::{ExclusiveQueue, Workers};
-use crate::stages::{ApplyStage, CommittedBatch, LogBatch, LogSink, WaitingCommand};
+use crate::snapshots::Workers;
+use crate::stages::{CommittedBatch, LogBatch, WaitingCommand};
 use crate::store::StoreError;
-use crate::threads::spawn;
-use crate::{Fatal, crash_point};
+pub use log_stage::DriverMode;
+use log_stage::LogStage;
+pub(crate) use proposals::ClaimGuard;
+use proposals::Proposals;
 use replicas::{Replicas, shard_of};
 #[cfg(test)]
 pub(crate) use start::{Assembly, assemble};
@@ -41,8 +46,8 @@ pub use start::{Driver, DriverConfig, DriverError, DriverParts};
 const EVENTS_PER_STEP_MAX: usize = 8192;
 /// Longest wait for an event while steps pause; only bounds the delay of a lost wake-up.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Most unfinished log batches: one being written, one collecting behind it.
-const LOG_BATCHES_MAX: usize = 2;
+/// A follower drops appends while its shard has this fraction of the node's apply backlog limit.
+const SHARD_BACKLOG_DIVISOR: u64 = 8;
 
 /// The event loop: owns the core, the waiting callers, and the order of effects.
 pub(crate) struct EventLoop {
@@ -50,7 +55,11 @@ pub(crate) struct EventLoop {
     events: Receiver<Event>,
     inputs: Vec<Input>,
     effects: Effects,
-    pipeline: Pipeline,
+    log: LogStage,
+    apply: ApplySender,
+    /// Bytes of committed entries waiting to be applied, above which steps pause.
+    apply_backlog_bytes_max: u64,
+    proposals: Proposals,
     workers: Workers,
     /// Rows of other modules, written with the next log batch.
     rows: LogBatch,
@@ -72,19 +81,22 @@ pub(crate) struct EventLoop {
 }
 
 impl EventLoop {
-    fn run(mut self) -> Result<(), StoreError> {
+    fn run(mut self, apply_thread: JoinHandle<()>) -> Result<(), StoreError> {
         let flush = loop {
             let wait = self.wait();
             self.take_events(wait);
             if let Some(flush) = self.stop {
                 break flush;
             }
-            if !self.pipeline.is_full(&self.metrics) {
+            if !self.is_paused() {
                 self.step();
                 self.execute();
             }
         };
-        self.pipeline.finish();
+        self.log.finish();
+        self.apply.close();
+        // A thread that panicked has already ended the process.
+        let _ = apply_thread.join();
         // A snapshot in creation is dropped; an installation resumes at the next start.
         drop(self.workers);
         // Waiters in the maps and the channel are dropped too, which refuses their requests.
@@ -93,6 +105,7 @@ impl EventLoop {
 
     pub(crate) fn step(&mut self) {
         let now = self.clock.now();
+        self.admit_proposals(now.monotonic_ms);
         self.metrics.steps.fetch_add(1, Ordering::Relaxed);
         self.metrics.inputs.fetch_add(self.inputs.len() as u64, Ordering::Relaxed);
         self.metrics.last_step_ms.store(now.monotonic_ms, Ordering::Relaxed);
@@ -125,29 +138,55 @@ impl EventLoop {
 
     /// How long the loop can wait without an event; `None` if a step is due now.
     fn wait(&self) -> Option<Duration> {
-        if self.pipeline.is_full(&self.metrics) {
+        if self.is_paused() {
             return Some(PAUSE_MAX);
         }
-        let is_idle = self.inputs.is_empty() && self.rows.is_empty();
+        let is_idle =
+            self.inputs.is_empty() && self.rows.is_empty() && !self.proposals.has_released();
         let left = self.core.next_tick_ms().saturating_sub(self.clock.monotonic_ms());
         (is_idle && left > 0).then(|| Duration::from_millis(left))
     }
 
+    /// True if no further step should run until a stage reports.
+    fn is_paused(&self) -> bool {
+        self.log.is_full() || self.apply_backlog_bytes() > self.apply_backlog_bytes_max
+    }
+
+    fn apply_backlog_bytes(&self) -> u64 {
+        self.metrics.apply_backlog_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Applies backpressure to leaders that are faster than this node's state machine, before the backlog pauses the
+    /// heartbeats of all shards. Raft retransmits the entries.
+    fn drop_appends_to_slow_shards(&self, messages: &mut Vec<RaftMessage>) {
+        let bytes_max = self.apply_backlog_bytes_max / SHARD_BACKLOG_DIVISOR;
+        if self.apply_backlog_bytes() <= bytes_max {
+            return;
+        }
+        let before = messages.len();
+        messages.retain(|message| {
+            self.apply.backlog_bytes(message.shard) <= bytes_max || !brings_data(&message.payload)
+        });
+        self.metrics
+            .messages_dropped
+            .fetch_add((before - messages.len()) as u64, Ordering::Relaxed);
+    }
+
     fn take(&mut self, event: Event) {
         match event {
-            Event::Propose { shard, command, deadline_ms, waiting } => {
-                self.open_for_leader(shard);
-                let token = self.token();
-                self.writes.insert(token.0, waiting);
-                self.inputs.push(Input::Propose { shard, token, command, deadline_ms });
+            Event::Propose { claim, proposal } => {
+                self.open_for_leader(claim.shard);
+                self.proposals.push(claim, proposal, self.clock.monotonic_ms());
             }
             Event::Read { shard, deadline_ms, waiting } => {
                 self.open_for_leader(shard);
+                self.apply.expedite(shard);
                 let token = self.token();
                 self.reads.insert(token.0, waiting);
                 self.inputs.push(Input::Read { shard, token, deadline_ms });
             }
-            Event::Messages { from, messages, permit } => {
+            Event::Messages { from, mut messages, permit } => {
+                self.drop_appends_to_slow_shards(&mut messages);
                 for message in &messages {
                     self.open(message.shard);
                 }
@@ -162,7 +201,7 @@ impl EventLoop {
             Event::Wake(shard) => self.open_for_leader(shard),
             Event::Remove(ended) => self.stop_removed(ended),
             Event::DeleteReleased(vault) => {
-                self.pipeline.run_alone(ExclusiveJob::DeleteReleased(vault));
+                self.log.run_alone(ExclusiveJob::DeleteReleased(vault));
             }
             Event::Recover(recovery) => self.stop_to_recover(recovery),
             Event::Recovered(shard) => self.start_alone(shard),
@@ -184,7 +223,7 @@ impl EventLoop {
                 self.inputs.push(input);
             }
             Event::Logged { inputs, batches } => {
-                self.pipeline.logged(batches);
+                self.log.logged(batches);
                 self.inputs.extend(inputs);
             }
             Event::Applied(inputs) => self.inputs.extend(inputs),
@@ -224,17 +263,18 @@ impl EventLoop {
         }
         self.statuses.changed(&effects.changed);
         self.answer(&effects);
+        // Before the log write, so that applying overlaps with its sync. These entries are durable already.
+        if !effects.committed.is_empty() {
+            self.apply(&mut effects);
+        }
         let mut log = mem::take(&mut self.rows);
         log.persist = mem::take(&mut effects.persist);
         log.truncations = mem::take(&mut effects.truncations);
         if !log.is_empty() {
-            self.pipeline.persist(log, &mut self.inputs);
-        }
-        if !effects.committed.is_empty() {
-            self.apply(&mut effects);
+            self.log.persist(log, &mut self.inputs);
         }
         for &wanted in &effects.fetches {
-            self.pipeline.fetch(wanted, &mut self.inputs);
+            self.log.fetch(wanted, &mut self.inputs);
         }
         self.snapshots(&mut effects);
         for &shard in &effects.reopens {
@@ -265,7 +305,7 @@ impl EventLoop {
             self.workers.discard(shard, id);
         }
         for wanted in effects.installs.drain(..) {
-            self.pipeline.run_alone(ExclusiveJob::Install(Box::new(wanted)));
+            self.log.run_alone(ExclusiveJob::Install(Box::new(wanted)));
         }
     }
 
@@ -291,223 +331,8 @@ impl EventLoop {
         batch.committed = mem::take(&mut effects.committed);
         self.statuses.committed(&batch.committed);
         self.metrics.apply_backlog_bytes.fetch_add(batch.bytes(), Ordering::Relaxed);
-        self.pipeline.apply(batch, &mut self.inputs);
+        self.apply.send(batch);
     }
 }
 
 const ONCE: &str = "the core answers every request once";
-
-/// The threads on which a step's effects are executed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum DriverMode {
-    /// The driver's thread writes, syncs and applies itself: fewest context switches.
-    #[default]
-    Inline,
-    /// The log and the apply stage have a thread each.
-    Staged,
-}
-
-/// The stages that execute a step's log writes and applies. What they acknowledge is returned as inputs, now or in an
-/// event.
-enum Pipeline {
-    Inline { log: LogSink, apply: Box<ApplyStage>, exclusive: ExclusiveQueue },
-    Staged(StagedPipeline),
-}
-
-struct StagedPipeline {
-    log_jobs: Sender<LogJob>,
-    apply_jobs: Sender<ApplyJob>,
-    threads: [JoinHandle<()>; 2],
-    /// Log batches that are not finished.
-    outstanding: usize,
-    /// Bytes of committed entries waiting to be applied above which steps pause.
-    backlog_bytes_max: u64,
-}
-
-impl Pipeline {
-    /// Prepares the stages. Those with threads of their own report to `events`.
-    fn start(
-        config: &DriverConfig,
-        (log, mut apply): (LogSink, ApplyStage),
-        (events, exclusive): (&Sender<Event>, ExclusiveQueue),
-        fatal: &Fatal,
-    ) -> io::Result<Pipeline> {
-        if config.mode == DriverMode::Inline {
-            return Ok(Pipeline::Inline { log, apply: Box::new(apply), exclusive });
-        }
-        let (log_jobs, log_queue) = unbounded();
-        let (apply_jobs, apply_queue) = unbounded();
-        let (report, behind) = (events.clone(), apply_jobs.clone());
-        let log_thread = spawn("ledger-log", fatal.clone(), move || {
-            log_loop(&log, &log_queue, &report, &behind);
-        })?;
-        let (report, batch_bytes) = (events.clone(), config.apply_batch_bytes);
-        let apply_thread = spawn("ledger-apply", fatal.clone(), move || {
-            apply_loop(&mut apply, (&apply_queue, &exclusive), &report, batch_bytes);
-        })?;
-        Ok(Pipeline::Staged(StagedPipeline {
-            log_jobs,
-            apply_jobs,
-            threads: [log_thread, apply_thread],
-            outstanding: 0,
-            backlog_bytes_max: config.apply_backlog_bytes_max,
-        }))
-    }
-
-    /// True if no further step should run until a stage reports.
-    fn is_full(&self, metrics: &Metrics) -> bool {
-        match self {
-            Pipeline::Inline { .. } => false,
-            Pipeline::Staged(staged) => {
-                let backlog_bytes = metrics.apply_backlog_bytes.load(Ordering::Relaxed);
-                staged.outstanding >= LOG_BATCHES_MAX || backlog_bytes > staged.backlog_bytes_max
-            }
-        }
-    }
-
-    /// Writes a batch.
-    fn persist(&mut self, batch: LogBatch, inputs: &mut Vec<Input>) {
-        match self {
-            Pipeline::Inline { log, .. } => log.persist(&mut vec![batch], inputs),
-            Pipeline::Staged(staged) => {
-                staged.outstanding += 1;
-                staged.log_jobs.send(LogJob::Write(batch)).expect(STAGE_RUNS);
-            }
-        }
-    }
-
-    /// Applies a batch.
-    fn apply(&mut self, batch: CommittedBatch, inputs: &mut Vec<Input>) {
-        match self {
-            Pipeline::Inline { apply, .. } => apply.apply(batch, inputs),
-            Pipeline::Staged(staged) => {
-                staged.apply_jobs.send(ApplyJob::Apply(batch)).expect(STAGE_RUNS);
-            }
-        }
-    }
-
-    /// Reads old log entries.
-    fn fetch(&mut self, wanted: FetchLog, inputs: &mut Vec<Input>) {
-        match self {
-            Pipeline::Inline { log, .. } => inputs.push(log.fetch(wanted)),
-            Pipeline::Staged(staged) => {
-                staged.log_jobs.send(LogJob::Fetch(wanted)).expect(STAGE_RUNS);
-            }
-        }
-    }
-
-    /// Passes a job on once everything passed to the stages before is written and applied: from then on only the job
-    /// writes the shard's rows.
-    fn run_alone(&mut self, job: ExclusiveJob) {
-        match self {
-            Pipeline::Inline { log, exclusive, .. } => {
-                log.before_exclusive(&job);
-                exclusive.push(job);
-            }
-            Pipeline::Staged(staged) => {
-                staged.log_jobs.send(LogJob::Exclusive(job)).expect(STAGE_RUNS);
-            }
-        }
-    }
-
-    /// The log stage reported this many batches.
-    fn logged(&mut self, batches: usize) {
-        if let Pipeline::Staged(staged) = self {
-            assert!(batches <= staged.outstanding, "the log stage reports what it was given");
-            staged.outstanding -= batches;
-        }
-    }
-
-    /// Waits for the stages to finish what they were given.
-    fn finish(self) {
-        let Pipeline::Staged(StagedPipeline { log_jobs, apply_jobs, threads, .. }) = self else {
-            return;
-        };
-        drop((log_jobs, apply_jobs));
-        for thread in threads {
-            // A stage that panicked has already ended the process; there is nothing left to report.
-            let _ = thread.join();
-        }
-    }
-}
-
-const STAGE_RUNS: &str = "a stage runs as long as the driver, or ends the process";
-
-enum LogJob {
-    Write(LogBatch),
-    Fetch(FetchLog),
-    Exclusive(ExclusiveJob),
-}
-
-enum ApplyJob {
-    Apply(CommittedBatch),
-    Exclusive(ExclusiveJob),
-}
-
-fn log_loop(
-    sink: &LogSink,
-    jobs: &Receiver<LogJob>,
-    events: &Sender<Event>,
-    behind: &Sender<ApplyJob>,
-) {
-    let (mut batches, mut fetches, mut inputs) = (Vec::new(), Vec::new(), Vec::new());
-    let mut exclusive = Vec::new();
-    while let Ok(first) = jobs.recv() {
-        for job in std::iter::once(first).chain(jobs.try_iter()) {
-            match job {
-                LogJob::Write(batch) => batches.push(batch),
-                LogJob::Fetch(wanted) => fetches.push(wanted),
-                LogJob::Exclusive(job) => exclusive.push(job),
-            }
-        }
-        let count = batches.len();
-        if count > 0 {
-            sink.persist(&mut batches, &mut inputs);
-        }
-        for job in exclusive.drain(..) {
-            sink.before_exclusive(&job);
-            behind.send(ApplyJob::Exclusive(job)).expect(STAGE_RUNS);
-        }
-        if count == 0 && fetches.is_empty() {
-            continue;
-        }
-        inputs.extend(fetches.drain(..).map(|wanted| sink.fetch(wanted)));
-        // A closed channel means that the driver has stopped on purpose.
-        let _ = events.send(Event::Logged { inputs: mem::take(&mut inputs), batches: count });
-    }
-}
-
-fn apply_loop(
-    stage: &mut ApplyStage,
-    (jobs, exclusive): (&Receiver<ApplyJob>, &ExclusiveQueue),
-    events: &Sender<Event>,
-    batch_bytes: u64,
-) {
-    let mut next = None;
-    while let Some(job) = next.take().or_else(|| jobs.recv().ok()) {
-        let mut batch = match job {
-            ApplyJob::Apply(batch) => batch,
-            ApplyJob::Exclusive(job) => {
-                // Everything before it is applied.
-                exclusive.push(job);
-                continue;
-            }
-        };
-        // Merge what has been queued in the meantime.
-        let mut bytes = batch.bytes();
-        while bytes < batch_bytes && next.is_none() {
-            match jobs.try_recv() {
-                Ok(ApplyJob::Apply(more)) => {
-                    bytes += more.bytes();
-                    batch.committed.extend(more.committed);
-                    batch.waiting.extend(more.waiting);
-                }
-                Ok(job) => next = Some(job),
-                Err(_) => break,
-            }
-        }
-        let mut inputs = Vec::new();
-        stage.apply(batch, &mut inputs);
-        let _ = events.send(Event::Applied(inputs));
-    }
-}

@@ -30,7 +30,8 @@ use parking_lot::{Mutex, RwLock};
 use crate::callbacks::{ProposeCompletion, ReadCompletion, RowsCompletion};
 use crate::clock::Clock;
 use crate::damage::DamagedReplicas;
-use crate::ingress::{DiskRooms, Event, Gauge, OVERHEAD_BYTES, Waiter};
+use crate::fair_queue::Claim;
+use crate::ingress::{DiskRooms, Event, Gauge, OVERHEAD_BYTES, Proposal, Waiter};
 use crate::metrics::{Metrics, MetricsReading};
 use crate::snapshots::SnapshotStore;
 
@@ -115,7 +116,8 @@ impl ShardHandle {
             });
         }
         let waiting = Waiter::new(completion, Refusal::OutcomeUnknown, permit);
-        self.send(Event::Propose { shard, command, deadline_ms, waiting });
+        let claim = Claim { shard, vault: checked.vault, cost: checked.cost };
+        self.send(Event::Propose { claim, proposal: Proposal { command, deadline_ms, waiting } });
     }
 
     /// True if this node leads the shard and its voters' disks have no room for a command.

@@ -19,6 +19,8 @@ use ledger_types::{NodeId, ShardId};
 use parking_lot::RwLock;
 
 use crate::callbacks::{AppliedCommand, RowsCompletion};
+use crate::driver::ClaimGuard;
+use crate::fair_queue::Claim;
 
 /// Bytes charged for a request or message in addition to its payload.
 pub(crate) const OVERHEAD_BYTES: usize = 256;
@@ -121,6 +123,7 @@ pub(crate) struct Waiter<T> {
     completion: Option<Completion<T>>,
     when_dropped: Refusal,
     _permit: Permit,
+    claim: Option<ClaimGuard>,
 }
 
 impl<T> Waiter<T> {
@@ -129,7 +132,12 @@ impl<T> Waiter<T> {
         when_dropped: Refusal,
         permit: Permit,
     ) -> Waiter<T> {
-        Waiter { completion: Some(completion), when_dropped, _permit: permit }
+        Waiter { completion: Some(completion), when_dropped, _permit: permit, claim: None }
+    }
+
+    /// Keeps a proposal's claim until the caller is answered.
+    pub(crate) fn hold(&mut self, claim: ClaimGuard) {
+        self.claim = Some(claim);
     }
 
     pub(crate) fn answer(mut self, outcome: Result<T, Refusal>) {
@@ -151,6 +159,14 @@ pub(crate) type WriteWaiter = Waiter<AppliedCommand>;
 /// A linearizable read's waiting caller.
 pub(crate) type ReadWaiter = Waiter<u64>;
 
+/// An encoded command on its way to a shard's log.
+pub(crate) struct Proposal {
+    pub(crate) command: Vec<u8>,
+    /// Monotonic milliseconds after which it is not proposed.
+    pub(crate) deadline_ms: u64,
+    pub(crate) waiting: WriteWaiter,
+}
+
 /// Work that has a shard's rows for itself. It begins once everything before it is written and applied.
 pub(crate) enum ExclusiveJob {
     /// Replace the shard's state.
@@ -167,10 +183,8 @@ pub(crate) enum ExclusiveJob {
 /// outside has taken its bytes from a [`Gauge`] before.
 pub(crate) enum Event {
     Propose {
-        shard: ShardId,
-        command: Vec<u8>,
-        deadline_ms: u64,
-        waiting: WriteWaiter,
+        claim: Claim,
+        proposal: Proposal,
     },
     Read {
         shard: ShardId,

@@ -3,12 +3,15 @@
 //! Owns everything between [`ledger_shard_core::NodeCore`] and the disk. Must never decide anything
 //! about consensus or state: effects are executed as they come.
 
+mod apply_queue;
+mod apply_worker;
 pub mod boot;
 mod callbacks;
 mod clock;
 mod damage;
 mod destruction;
 mod driver;
+mod fair_queue;
 mod handle;
 mod ingress;
 mod metrics;

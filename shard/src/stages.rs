@@ -309,7 +309,7 @@ pub(crate) struct WaitingCommand {
     pub(crate) waiting: WriteWaiter,
 }
 
-/// The committed entries of one step, and the callers that wait for them, both in log order.
+/// Committed entries of several shards, and the callers that wait for them, both in log order.
 #[derive(Default)]
 pub(crate) struct CommittedBatch {
     pub(crate) committed: Vec<CommittedEntries>,
@@ -323,7 +323,12 @@ impl CommittedBatch {
 }
 
 fn committed_bytes(committed: &CommittedEntries) -> u64 {
-    committed.entries.iter().map(|entry| entry.data.len() as u64 + 64).sum()
+    committed.entries.iter().map(entry_bytes).sum()
+}
+
+/// Memory charged for an entry that waits to be applied.
+pub(crate) fn entry_bytes(entry: &LogEntry) -> u64 {
+    entry.data.len() as u64 + 64
 }
 
 /// Applies batches to the store.
@@ -334,28 +339,16 @@ pub(crate) struct ApplyStage {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) damages: Arc<DamagedReplicas>,
     pub(crate) fatal: Fatal,
-    pub(crate) batch_bytes_max: u64,
     pub(crate) threads: ApplyThreads,
     pub(crate) output: ApplyOutput,
 }
 
 impl ApplyStage {
-    /// Applies the work in batches of bounded size and answers the callers that waited for it.
-    pub(crate) fn apply(&mut self, work: CommittedBatch, inputs: &mut Vec<Input>) {
-        let CommittedBatch { committed, mut waiting } = work;
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        for one in committed {
-            bytes += committed_bytes(&one);
-            batch.push(one);
-            if bytes >= self.batch_bytes_max {
-                self.apply_batch(&mem::take(&mut batch), &mut waiting, inputs);
-                bytes = 0;
-            }
-        }
-        if !batch.is_empty() {
-            self.apply_batch(&batch, &mut waiting, inputs);
-        }
-        assert!(waiting.is_empty(), "callers wait only for entries of their own round");
+    /// Applies a batch and answers the callers that waited for it.
+    pub(crate) fn apply(&mut self, batch: CommittedBatch, inputs: &mut Vec<Input>) {
+        let CommittedBatch { committed, mut waiting } = batch;
+        self.apply_batch(&committed, &mut waiting, inputs);
+        assert!(waiting.is_empty(), "callers wait only for entries of their own batch");
     }
 
     /// Applies entries of several shards as one batch of rows. If that fails, or a shard's state machine is stopped,

@@ -15,6 +15,8 @@ pub(crate) fn spawn(
     body: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
     thread::Builder::new().name(name.to_owned()).spawn(move || {
+        // Nothing reads RocksDB's per-thread counters, and it updates them for every key comparison.
+        rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::Disable);
         if catch_unwind(AssertUnwindSafe(body)).is_err() {
             fatal.end(&format!("thread {name} panicked"));
         }

@@ -76,6 +76,10 @@ impl BlockListener for BlockFollowers {
         self.expiry.blocks(blocks);
     }
 
+    fn is_watched(&self, vault: VaultRef) -> bool {
+        self.feed.is_watched(vault)
+    }
+
     fn checkpoints(&self, checkpoints: &[RecordedCheckpoint]) {
         self.changes.checkpoints(checkpoints);
     }

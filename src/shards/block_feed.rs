@@ -72,6 +72,10 @@ impl BlockListener for BlockFeed {
             self.advance(block.vault, block.height);
         }
     }
+
+    fn is_watched(&self, vault: VaultRef) -> bool {
+        self.tips.lock().contains_key(&vault)
+    }
 }
 
 /// Watches the tip of a vault.

@@ -14,7 +14,7 @@ const REFUSED_NAMES: &[&str] =
 const UNBOUNDED_QUEUES: &[&str] = &["unbounded_channel(", "unbounded()", "unbounded::<"];
 /// Files whose queues are bounded by bytes instead of length, each with what bounds them.
 const BOUNDED_BY_BYTES: &[(&str, &str)] = &[
-    ("shard/src/driver.rs", "two log rounds, and the byte limit of unapplied entries"),
+    ("shard/src/driver/log_stage.rs", "steps pause while two log batches are unfinished"),
     ("shard/src/driver/start.rs", "events hold permits of the byte gauges in ingress.rs"),
     ("shard/src/ingress.rs", "a test's channel under the same gauges"),
 ];

@@ -48,10 +48,10 @@ pub(crate) struct ImportOptions {
     /// invalid lines is not imported.
     #[arg(long)]
     skip_bad: bool,
-    /// Items per transaction.
+    /// Items per transaction. Other vaults wait while one is applied.
     #[arg(
         long,
-        default_value_t = 1_000,
+        default_value_t = 500,
         value_parser = clap::value_parser!(u32).range(1..=CHUNK_ITEMS_MAX)
     )]
     chunk_items: u32,

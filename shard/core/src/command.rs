@@ -71,6 +71,11 @@ pub(crate) trait ReplicatedCommand: Sized {
         false
     }
 
+    /// State operations that it executes, if it can tell. Otherwise its cost is estimated from its size.
+    fn operation_count(&self) -> Option<usize> {
+        None
+    }
+
     /// Decodes the body of a committed command, and registers the rows that it will read with the vault's batch, which
     /// loads those of all commands at once.
     fn prepare(body: &[u8], batch: &mut VaultBatch) -> Result<Self::Prepared, DecodeError>;
@@ -204,10 +209,12 @@ macro_rules! command_table {
                 }
             }
 
-            /// True if a command adds lasting data. Errors if its body does not decode completely.
-            pub(crate) fn adds_data(self, body: &[u8]) -> Result<bool, DecodeError> {
+            /// Errors if the command's body does not decode completely.
+            fn check(self, command: &Command<'_>) -> Result<CheckedCommand, DecodeError> {
                 match self {
-                    $(CommandKind::$kind => <$command>::decode(body).map(|one| one.adds_data()),)+
+                    $(CommandKind::$kind => {
+                        <$command>::decode(command.body).map(|one| describe(self, command, &one))
+                    })+
                 }
             }
 
@@ -320,13 +327,33 @@ pub struct CheckedCommand {
     pub adds_data: bool,
     /// The lowest feature level of a cluster in which it may be proposed.
     pub first_level: u16,
+    /// Estimated work to apply it, in small operations; at least 1.
+    pub cost: u64,
 }
 
 /// Errors if a command is of an unknown kind, or its body does not decode completely.
 pub fn check_command(command: &Command<'_>) -> Result<CheckedCommand, DecodeError> {
-    let (kind, vault, body) = (kind_of(command)?, command.vault, command.body);
-    let adds_data = kind.adds_data(body)?;
-    Ok(CheckedCommand { kind, vault, adds_data, first_level: kind.first_level(body) })
+    kind_of(command)?.check(command)
+}
+
+fn describe<C: ReplicatedCommand>(
+    kind: CommandKind,
+    command: &Command<'_>,
+    decoded: &C,
+) -> CheckedCommand {
+    /// Assumed size of an operation in a command that does not count them.
+    const OPERATION_BYTES: usize = 64;
+    /// Bytes of large values that take as long to apply as one small operation.
+    const VALUE_BYTES_PER_OPERATION: usize = 2048;
+    let bytes = command.body.len();
+    let operations = decoded.operation_count().unwrap_or(bytes / OPERATION_BYTES);
+    CheckedCommand {
+        kind,
+        vault: command.vault,
+        adds_data: decoded.adds_data(),
+        first_level: C::first_level(command.body),
+        cost: operations.max(bytes / VALUE_BYTES_PER_OPERATION).max(1) as u64,
+    }
 }
 
 /// True if an encoded command must not be proposed yet in a cluster of this feature level. Does not check its body.

@@ -93,7 +93,8 @@ impl Default for ApplyConfig {
     fn default() -> ApplyConfig {
         ApplyConfig {
             tree_flush_blocks: 256,
-            tree_flush_bytes: 8 * 1024 * 1024,
+            // Other vaults wait for a flush; this is about 7,000 keys.
+            tree_flush_bytes: 2 * 1024 * 1024,
             tree_cache_bytes: 64 * 1024 * 1024,
             session_retention_ns: 3600 * 1_000_000_000,
             // At ten thousand writes a second on one vault, well above the longest deadline.

@@ -156,7 +156,7 @@ impl EventLoop {
             Some(recovery) => ExclusiveJob::Recover(*recovery),
             None => unreachable!("a replica ends only when it is asked to"),
         };
-        self.pipeline.run_alone(job);
+        self.log.run_alone(job);
     }
 
     /// Starts a replica that goes on alone. Nobody else will lead.

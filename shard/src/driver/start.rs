@@ -18,8 +18,9 @@ use parking_lot::Mutex;
 use thiserror::Error;
 
 use super::replicas::Replicas;
-use super::{DriverMode, EventLoop, Pipeline};
+use super::{DriverMode, EventLoop, LogStage, Proposals};
 use crate::Fatal;
+use crate::apply_worker::ApplyWorker;
 use crate::callbacks::{BlockListener, Outbox, SnapshotFetcher};
 use crate::clock::Clock;
 use crate::damage::DamagedReplicas;
@@ -40,13 +41,13 @@ pub struct DriverConfig {
     pub core: CoreConfig,
     /// The state machine's settings.
     pub apply: ApplyConfig,
-    /// The threads on which effects are executed.
+    /// The thread that writes the Raft log.
     pub mode: DriverMode,
     /// Bytes of unanswered requests above which further ones are refused as `Busy`.
     pub request_bytes_max: usize,
     /// Bytes of messages of other nodes waiting for a step, above which further ones are dropped.
     pub message_bytes_max: usize,
-    /// Approximate size of the entries applied in one batch of rows.
+    /// Approximate size of the entries that each apply thread gets in one batch. Other shards wait for a batch.
     pub apply_batch_bytes: u64,
     /// Bytes of committed entries waiting to be applied, above which steps pause.
     pub apply_backlog_bytes_max: u64,
@@ -64,7 +65,7 @@ impl Default for DriverConfig {
             mode: DriverMode::default(),
             request_bytes_max: IN_FLIGHT_BYTES_MAX,
             message_bytes_max: 64 << 20,
-            apply_batch_bytes: 4 << 20,
+            apply_batch_bytes: 32 << 10,
             apply_backlog_bytes_max: 64 << 20,
             apply_threads: 1,
             scrub_bytes_per_second: 0,
@@ -116,12 +117,15 @@ impl Driver {
     /// Starts the driver's threads and the given replicas.
     pub fn start(parts: DriverParts, config: DriverConfig) -> Result<Driver, DriverError> {
         let (fatal, failed) = (parts.fatal.clone(), parts.fatal.clone());
-        let Assembly { event_loop, handle, reader } = assemble(parts, config)?;
+        let Assembly { event_loop, apply, handle, reader } = assemble(parts, config)?;
+        let sender = apply.sender();
+        let apply_thread = spawn("ledger-apply", fatal.clone(), move || apply.run())?;
         let thread = spawn("ledger-driver", fatal, move || {
-            if let Err(error) = event_loop.run() {
+            if let Err(error) = event_loop.run(apply_thread) {
                 failed.end(&error.to_string());
             }
-        })?;
+        })
+        .inspect_err(|_| sender.close())?;
         Ok(Driver { handle, reader, thread: Some(thread) })
     }
 
@@ -157,14 +161,15 @@ impl Drop for Driver {
     }
 }
 
-/// A driver without the thread of its event loop.
+/// A driver without the threads of its event loop and its state machine.
 pub(crate) struct Assembly {
     pub(crate) event_loop: EventLoop,
+    pub(crate) apply: ApplyWorker,
     pub(crate) handle: ShardHandle,
     pub(crate) reader: StateReader,
 }
 
-/// Creates the parts of a driver. The threads of the stages and of snapshots start here.
+/// Creates the parts of a driver. The threads of the log and of snapshots start here.
 pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assembly, DriverError> {
     let (shared, events) = shared_state(&parts, &config)?;
     let DriverParts { store, node, records, hibernated, fatal, .. } = parts;
@@ -182,20 +187,20 @@ pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assem
         fatal: fatal.clone(),
     })?;
     let reader = StateReader::new(store.clone(), applier.clone(), damages.clone());
-    let log = LogSink::new(store.clone(), metrics.clone(), fatal.clone());
-    let apply = ApplyStage {
+    let sink = LogSink::new(store.clone(), metrics.clone(), fatal.clone());
+    let stage = ApplyStage {
         store: store.clone(),
         applier,
         listener: parts.blocks,
         metrics: metrics.clone(),
         damages: damages.clone(),
         fatal: fatal.clone(),
-        batch_bytes_max: config.apply_batch_bytes,
         threads: ApplyThreads(config.apply_threads),
         output: ApplyOutput::default(),
     };
-    let queues = (&shared.sender, workers.exclusive());
-    let pipeline = Pipeline::start(&config, (log, apply), queues, &fatal)?;
+    let batch_bytes = config.apply_batch_bytes * config.apply_threads as u64;
+    let apply = ApplyWorker::new(stage, batch_bytes, workers.exclusive(), shared.sender.clone());
+    let log = LogStage::start(config.mode, sink, apply.sender(), shared.sender.clone(), fatal)?;
     let mut core = config.core;
     core.seed ^= store.seed();
     let mut event_loop = EventLoop {
@@ -203,7 +208,10 @@ pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assem
         events,
         inputs: Vec::new(),
         effects: Effects::default(),
-        pipeline,
+        log,
+        apply: apply.sender(),
+        apply_backlog_bytes_max: config.apply_backlog_bytes_max,
+        proposals: Proposals::new(),
         workers,
         rows: LogBatch::default(),
         writes: HashMap::new(),
@@ -221,7 +229,7 @@ pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assem
         stop: None,
     };
     event_loop.begin(records, &hibernated, marked_shards(&store)?);
-    Ok(Assembly { event_loop, handle: ShardHandle { shared: Arc::new(shared) }, reader })
+    Ok(Assembly { event_loop, apply, handle: ShardHandle { shared: Arc::new(shared) }, reader })
 }
 
 /// What handles share with the driver, and the driver's end of the queue.

@@ -7,6 +7,7 @@ use ledger_shard_core::effects::Now;
 use tempfile::TempDir;
 
 use super::*;
+use crate::apply_worker::ApplyWorker;
 use crate::driver::{Assembly, EventLoop, assemble};
 use crate::{Clock, MetricsReading, StateReader};
 
@@ -37,6 +38,7 @@ pub(super) struct ScriptedNode {
     /// Minimum number of unsynced bytes at the end of the log.
     pub(super) unsynced_bytes: u64,
     event_loop: EventLoop,
+    apply: ApplyWorker,
     before: MetricsReading,
 }
 
@@ -67,10 +69,19 @@ impl ScriptedCluster {
             let store = open_store(&directory);
             let parts = parts(node, store.clone(), network.clone(), clock.clone());
             let config = config(DriverMode::Inline, TICK_MS);
-            let Assembly { event_loop, handle, reader } = assemble(parts, config).unwrap();
+            let Assembly { event_loop, apply, handle, reader } = assemble(parts, config).unwrap();
             network.connect(node, handle.clone());
             let before = MetricsReading::default();
-            ScriptedNode { store, handle, reader, directory, unsynced_bytes: 0, event_loop, before }
+            ScriptedNode {
+                store,
+                handle,
+                reader,
+                directory,
+                unsynced_bytes: 0,
+                event_loop,
+                apply,
+                before,
+            }
         });
         ScriptedCluster { nodes: nodes.into(), clock, numbers: 0, root }
     }
@@ -87,6 +98,7 @@ impl ScriptedCluster {
             node.event_loop.take_events(None);
             node.event_loop.step();
             node.event_loop.execute();
+            node.apply.drain();
             let now = node.handle.metrics();
             if now.syncs > node.before.syncs {
                 node.unsynced_bytes = 0;

@@ -24,8 +24,8 @@ use crate::files::Replay;
 use crate::output;
 use crate::progress_display::ProgressDisplay;
 
-/// Blocks are sent once there are this many bytes: about as much as a shard applies at a time.
-const SEND_BYTES: usize = 256 * 1024;
+/// Blocks are sent once there are this many bytes. Other vaults wait while one request is applied.
+const SEND_BYTES: usize = 32 * 1024;
 /// Requests with blocks that are under way at a time.
 const IN_FLIGHT_MAX: usize = 3;
 /// Bytes of a request besides its blocks.

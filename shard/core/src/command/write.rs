@@ -147,6 +147,10 @@ impl ReplicatedCommand for WriteCommand {
         })
     }
 
+    fn operation_count(&self) -> Option<usize> {
+        Some(self.operations.len())
+    }
+
     fn prepare(body: &[u8], batch: &mut VaultBatch) -> Result<PreparedWrite, DecodeError> {
         let (command, payload) = WriteCommand::decode_with_payload(body)?;
         let targets =

@@ -1,0 +1,71 @@
+//! Passes proposals through the [`FairQueue`] on their way to the core.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use ledger_shard_core::effects::{Input, Refusal};
+use parking_lot::Mutex;
+
+use super::EventLoop;
+use crate::fair_queue::{Claim, FairQueue};
+use crate::ingress::Proposal;
+
+/// Time between two scans for proposals to shed.
+const SHED_INTERVAL_MS: u64 = 20;
+
+/// The proposals that wait for admission.
+pub(super) struct Proposals {
+    queue: FairQueue<Proposal>,
+    /// Claims of answered proposals. The apply thread adds to them without waking the driver: its report follows.
+    released: Arc<Mutex<Vec<Claim>>>,
+    next_shed_ms: u64,
+}
+
+impl Proposals {
+    pub(super) fn new() -> Proposals {
+        Proposals { queue: FairQueue::new(), released: Arc::default(), next_shed_ms: 0 }
+    }
+
+    pub(super) fn push(&mut self, claim: Claim, proposal: Proposal, now_ms: u64) {
+        let deadline_ms = proposal.deadline_ms;
+        self.queue.push(claim, proposal, now_ms, deadline_ms);
+    }
+
+    /// True if a window has opened since the last step.
+    pub(super) fn has_released(&self) -> bool {
+        !self.released.lock().is_empty()
+    }
+}
+
+/// Releases a claim when it is dropped, however its proposal ends.
+pub(crate) struct ClaimGuard {
+    claim: Claim,
+    released: Arc<Mutex<Vec<Claim>>>,
+}
+
+impl Drop for ClaimGuard {
+    fn drop(&mut self) {
+        self.released.lock().push(self.claim);
+    }
+}
+
+impl EventLoop {
+    /// Turns the proposals that fit into their windows into inputs, and sheds those that have waited too long.
+    pub(super) fn admit_proposals(&mut self, now_ms: u64) {
+        let Proposals { queue, released, .. } = &mut self.proposals;
+        released.lock().drain(..).for_each(|claim| queue.release(claim));
+        for (claim, Proposal { command, deadline_ms, mut waiting }) in queue.admit() {
+            waiting.hold(ClaimGuard { claim, released: self.proposals.released.clone() });
+            let (shard, token) = (claim.shard, self.token());
+            self.writes.insert(token.0, waiting);
+            self.inputs.push(Input::Propose { shard, token, command, deadline_ms });
+        }
+        if now_ms >= self.proposals.next_shed_ms {
+            self.proposals.next_shed_ms = now_ms + SHED_INTERVAL_MS;
+            for proposal in self.proposals.queue.shed(now_ms) {
+                self.metrics.refused_busy.fetch_add(1, Ordering::Relaxed);
+                proposal.waiting.answer(Err(Refusal::Busy));
+            }
+        }
+    }
+}
