@@ -26,7 +26,7 @@ TEST_THREADS ?= $(shell echo $$((3 * $(CORES))))
 NOT_SOAK := --skip ::soak::soak --skip hand_overs::soak --skip all_at_once::soak --skip ::drill::
 
 .PHONY: help setup programs release build demo check test test-all unit e2e long interop wasm protocol manifests \
-	monitoring workflows sim chaos lint tidy bench ladder
+	monitoring workflows sim chaos lint tidy bench bench-peers ladder
 
 help: ## Show the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -108,3 +108,8 @@ ladder: build ## Measure the cost of a write, layer by layer (ARGS="8" for eight
 
 bench: build ## Measure the state tree (ARGS="5000000" for five million keys, ARGS=packages for sizes of reads)
 	$(BINARIES)/state_tree $(ARGS)
+
+bench-peers: setup ## Compare Ledger with etcd (ARGS="--seconds 4 --loads write-64"; --report updates benches/README.md)
+	@./benches/peers/install-etcd.sh
+	@$(CARGO) build $(CARGO_SCOPE) --bin ledger --bin peers
+	@$(BINARIES)/peers $(ARGS)

@@ -1,12 +1,9 @@
 #!/usr/bin/env bash
-# Measures what more nodes, more shards and more vaults bring and cost: servers and a load on this machine.
+# Measures what more nodes and more shards bring and cost: servers and a load on this machine.
 #
 #   benches/scale.sh nodes [PERCENT]   writes with 3 nodes and 8 shards, with 6 nodes, and with 32 shards; time and
 #                                      bytes until the cluster is even again, while clients write. Each node has
 #                                      PERCENT of a processor, 20 by default. Needs root and control groups.
-#   benches/scale.sh vaults [ROUNDS]   cost of a write with 64 shards and 4,096 vaults beside 8 shards and 16 vaults.
-#                                      CLIENTS write at a time, 8 by default: so few that each write has a block of
-#                                      its own in both clusters
 #
 # Needs a built workspace (make build). Everything lies in a temporary directory and is removed at the end.
 source "$(dirname "$0")/cluster.sh"
@@ -169,43 +166,7 @@ nodes() {
     awk -v a="$first" -v b="$rate" 'BEGIN { printf "%.2f times as many writes as at first\n", b / a }'
 }
 
-# Turns to the cluster with this many shards and vaults. Only one runs at a time.
-choose() { # shards, vaults
-    work="$root/$1" port=$((7300 + $1 * 10)) vaults="$2" extra=(LEDGER_SHARDS="$1")
-    work_of_clients=(--clients "${CLIENTS:-8}" --keys "$((163840 / $2))")
-    export LEDGER_STATE_DIR="$work/client"
-    mkdir -p "$work"
-    start_all
-}
-stop_all() { local n; for ((n = 1; n <= members; n++)); do kill_node "$n"; done; }
-
-vaults() {
-    local rounds="${1:-5}" seconds="${SECONDS_EACH:-20}" round size used writes
-    local sizes=("8 16" "64 4096")
-    for size in "${sizes[@]}"; do
-        choose $size
-        # Creates the vaults, and most of the keys.
-        load --op batch --keys "${work_of_clients[3]}" --clients 64 --duration 10s >/dev/null
-        stop_all
-    done
-    for ((round = 1; round <= rounds; round++)); do
-        for size in "${sizes[@]}"; do
-            choose $size
-            measure "round $round, ${size/ / shards, } vaults" "$seconds"
-            stop_all
-            used="$(paste "$root/before" "$root/after" | awk '{ s += $2 - $1 } END { print s }')"
-            writes="$(jq .operations "$root/measured")"
-            echo "$size $used $writes $rate" >>"$root/costs"
-        done
-    done
-    awk '{ used[$1] += $3; writes[$1] += $4; rate[$1] += $5; n[$1]++ }
-        END {
-            for (s in used) printf "%d shards: %.0f us of processor time for a write, all nodes together; %.0f writes a second\n", s, used[s] * 1000 / writes[s], rate[s] / n[s]
-            printf "a write costs %.2f times as much with 64 shards and 4,096 vaults\n", used[64] / writes[64] / (used[8] / writes[8])
-        }' "$root/costs"
-}
-
 case "${1:-}" in
-    nodes | vaults) "$@" ;;
-    *) sed -n '2,11p' "$0"; exit 2 ;;
+    nodes) "$@" ;;
+    *) sed -n '2,8p' "$0"; exit 2 ;;
 esac

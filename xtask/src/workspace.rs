@@ -50,7 +50,9 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     (
         "ledger-benches",
         &[
+            "ledger-cli",
             "ledger-client",
+            "ledger-peers-core",
             "ledger-proof",
             "ledger-proto",
             "ledger-shard",
@@ -58,6 +60,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "ledger-types",
         ],
     ),
+    ("ledger-peers-core", &["ledger-types"]),
     ("ledger-tree-bench", &["ledger-proof", "ledger-types"]),
     ("ledger-wasm-check", &["ledger-proof", "ledger-types"]),
     ("ledger-browser-verifier", &["ledger-proof", "ledger-types"]),
