@@ -11,6 +11,8 @@ declare -A pids=()
 export LEDGER_STATE_DIR="$root/client" RUST_LOG="${RUST_LOG:-info}"
 # Nodes that found the cluster, nodes that clients know, settings of all nodes, and vaults that the load uses.
 founders=3 members=3 extra=() vaults=16
+# A command that starts each node, with its arguments.
+launcher=()
 # Longest time until a node serves. One with thousands of shards takes a while.
 ready_max_s=600
 
@@ -31,7 +33,7 @@ addresses() { # number of nodes
 cli() { LEDGER_TRUST_ON_FIRST_USE=true "$binaries/ledger-cli" --addresses "$(addresses "$members")" "$@"; }
 
 start() { # node number
-    env LEDGER_NODE_ID="node-$1" LEDGER_LISTEN_ADDR="127.0.0.1:$((port + $1))" \
+    ${launcher[@]+"${launcher[@]}"} env LEDGER_NODE_ID="node-$1" LEDGER_LISTEN_ADDR="127.0.0.1:$((port + $1))" \
         LEDGER_HTTP_ADDR="127.0.0.1:$((port + 50 + $1))" LEDGER_DATA_DIR="$work/node-$1" \
         LEDGER_PEERS="$(addresses "$founders")" BOOTSTRAP_EXPECT="$founders" ${extra[@]+"${extra[@]}"} \
         "$binaries/ledger" serve >>"$work/node-$1.log" 2>&1 &

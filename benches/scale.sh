@@ -7,53 +7,12 @@
 #
 # Needs a built workspace (make build). Everything lies in a temporary directory and is removed at the end.
 source "$(dirname "$0")/cluster.sh"
+source "$(dirname "$0")/cgroups.sh"
 
-# Control groups: the directory for ours, and the version of the interface.
-groups="" groups_version=0
-# A short period, or a node would stand still for most of a tenth of a second once its share is used.
-period_us=10000
 # Longest time until a change has ended everywhere. Shards rest for ten minutes between two moves.
 even_max_s=2700
 # Longest time until a shard is split: its replicas may be on the move.
 split_max_s=600
-
-find_control_groups() {
-    local unified=/sys/fs/cgroup divided=/sys/fs/cgroup/cpu
-    [ "$(id -u)" -eq 0 ] || fail "only root may limit the processor time of a process"
-    if grep -qw cpu "$unified/cgroup.controllers" 2>/dev/null; then
-        grep -qw cpu "$unified/cgroup.subtree_control" || echo +cpu >"$unified/cgroup.subtree_control" ||
-            fail "this system does not let $unified have groups with a limit"
-        groups="$unified/ledger-$$" groups_version=2
-    elif [ -e "$divided/cpu.cfs_quota_us" ]; then
-        groups="$divided/ledger-$$" groups_version=1
-    else
-        fail "this system has no control groups for processors, neither version 2 nor version 1"
-    fi
-    mkdir "$groups" || fail "no control group can be made in $(dirname "$groups")"
-    [ "$groups_version" -eq 1 ] || echo +cpu >"$groups/cgroup.subtree_control"
-    # Clients that still write would keep the cleanup waiting.
-    trap 'rm -f "$root/writing"; cleanup; remove_groups' EXIT
-}
-remove_groups() {
-    local tries
-    # A process that was killed leaves its group a moment later.
-    for tries in {1..50}; do
-        if rmdir "$groups"/node-* "$groups" 2>/dev/null || [ ! -d "$groups" ]; then return; fi
-        sleep 0.1
-    done
-    echo "$groups is left behind" >&2
-}
-limit() { # node number, percent of a processor
-    local group="$groups/node-$1" quota_us=$((period_us * $2 / 100))
-    mkdir "$group"
-    if [ "$groups_version" -eq 2 ]; then
-        echo "$quota_us $period_us" >"$group/cpu.max"
-    else
-        echo "$period_us" >"$group/cpu.cfs_period_us"
-        echo "$quota_us" >"$group/cpu.cfs_quota_us"
-    fi
-    echo "${pids[$1]}" >"$group/cgroup.procs"
-}
 
 processor_ms_of_all() { local n; for ((n = 1; n <= members; n++)); do processor_ms "$n"; echo; done; }
 
@@ -116,7 +75,7 @@ received_bytes() { local n sum=0; for ((n = 1; n <= members; n++)); do sum=$((su
 
 add_nodes() { # percent
     local n
-    for n in 4 5 6; do start "$n"; limit "$n" "$1"; done
+    for n in 4 5 6; do start "$n"; limit_cpu "$n" "$1"; done
     for n in 4 5 6; do ready "$n"; done
     members=6
     until_even
@@ -146,13 +105,13 @@ split_shards() {
 
 nodes() {
     local percent="${1:-20}" seconds="${SECONDS_EACH:-30}" n begin first
-    find_control_groups
+    create_cgroups
     vaults=64 work_of_clients=(--clients 512 --keys 1000)
     echo "$(nproc) processors; each node may use $percent % of one, which leaves room for six nodes and the load generator"
     start_all
     # Most keys exist afterwards, so that there is something to copy.
     load --op batch --keys 1000 --clients 16 --duration 10s >/dev/null
-    for n in 1 2 3; do limit "$n" "$percent"; done
+    for n in 1 2 3; do limit_cpu "$n" "$percent"; done
     measure "3 nodes, 8 shards" "$seconds"
     first="$rate"
     begin="$(date +%s.%N)"

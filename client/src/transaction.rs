@@ -2,6 +2,8 @@
 //!
 //! Must never report a failed condition as final while an earlier attempt may still commit.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use bytes::Bytes;
 use ledger_proto::convert::{ids, writes};
 use ledger_proto::v1;
@@ -113,9 +115,13 @@ pub fn write_ack(answer: v1::WriteResponse) -> Result<WriteAck, ClientError> {
     }
 }
 
-/// 16 random bytes, drawn for each call.
+/// A new key: 48 bits of Unix milliseconds and 80 random bits, like a ULID. Nodes store keys in order, and neighboring
+/// keys are cheaper to look up, insert and compact than scattered ones.
 fn idempotency_key() -> Vec<u8> {
-    rand::random::<[u8; 16]>().to_vec()
+    const RANDOM_BITS: u32 = 80;
+    let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    let random = rand::random::<u128>() >> (u128::BITS - RANDOM_BITS);
+    (now_ms << RANDOM_BITS | random).to_be_bytes().to_vec()
 }
 
 fn ack(
