@@ -18,6 +18,7 @@ use ledger_proof::{
 };
 use ledger_types::VaultRef;
 use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
 
 use crate::config::ClientConfig;
 use crate::error::{ClientError, VerificationError};
@@ -266,8 +267,11 @@ async fn is_stored(
         return Ok(true);
     }
     let memory = log.clone();
-    let stored = tokio::task::spawn_blocking(move || memory.remember(known.as_ref(), checkpoint));
-    let stored = stored.await.expect("storing a checkpoint does not panic")?;
+    let remember = move || memory.remember(known.as_ref(), checkpoint);
+    let stored = match log.is_on_disk() {
+        true => spawn_blocking(remember).await.expect("storing a checkpoint does not panic")?,
+        false => remember()?,
+    };
     Ok(stored == StoreOutcome::Yes || log.is_ancestor(size, &root))
 }
 

@@ -7,10 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 use thiserror::Error;
 
-use ledger_types::Digest;
-
 use crate::checkpoint::{Checkpoint, CheckpointError};
-use crate::encoding::Writer;
 use crate::hash;
 
 /// Longest note in bytes.
@@ -190,26 +187,12 @@ impl SignedNote {
         memory: Option<&dyn CosignatureCache>,
     ) -> Result<Vec<Cosignature>, NoteError> {
         let Some(memory) = memory else { return self.cosignatures(known) };
-        let question = self.question(known);
-        if let Some(valid) = memory.recall(&question) {
+        if let Some(valid) = memory.recall(self, known) {
             return Ok(valid);
         }
         let valid = self.cosignatures(known)?;
-        memory.keep(question, &valid);
+        memory.keep(self, known, &valid);
         Ok(valid)
-    }
-
-    /// A digest of the note and the keys to check: the set of valid cosignatures depends on nothing else.
-    fn question(&self, known: &[KnownSigner]) -> Digest {
-        let mut bytes = Vec::new();
-        let mut writer = Writer::new(&mut bytes);
-        writer.u32(u32::try_from(known.len()).expect("few signers are known"));
-        for signer in known {
-            writer.bytes_u16(signer.name.as_bytes());
-            writer.raw(&signer.public_key);
-        }
-        writer.raw(&self.encode());
-        hash::plain(&bytes)
     }
 
     fn check_cosignature(
@@ -228,11 +211,11 @@ impl SignedNote {
 /// A client's cache of checked notes: signatures are by far the most expensive part of a proof, and many answers carry
 /// the same note. Whether a cosignature is recent enough is never cached.
 pub trait CosignatureCache: Sync {
-    /// The cached valid cosignatures for the note and keys behind a digest.
-    fn recall(&self, question: &Digest) -> Option<Vec<Cosignature>>;
+    /// The cached valid cosignatures for an equal note and equal keys: the result depends on both, and on nothing else.
+    fn recall(&self, note: &SignedNote, known: &[KnownSigner]) -> Option<Vec<Cosignature>>;
 
     /// Caches the valid cosignatures of a note that was not refused.
-    fn keep(&self, question: Digest, valid: &[Cosignature]);
+    fn keep(&self, note: &SignedNote, known: &[KnownSigner], valid: &[Cosignature]);
 }
 
 /// A node's signing key. Its secret half exists only in memory and in the key file.

@@ -487,19 +487,21 @@ mod tests {
     /// Records all lookups and stored entries.
     #[derive(Default)]
     struct Memory {
-        kept: std::sync::Mutex<BTreeMap<Digest, Vec<Cosignature>>>,
+        kept: std::sync::Mutex<BTreeMap<String, Vec<Cosignature>>>,
         recalled: std::sync::atomic::AtomicUsize,
     }
 
     impl CosignatureCache for Memory {
-        fn recall(&self, question: &Digest) -> Option<Vec<Cosignature>> {
-            let found = self.kept.lock().expect("no holder panics").get(question).cloned();
+        fn recall(&self, note: &SignedNote, known: &[KnownSigner]) -> Option<Vec<Cosignature>> {
+            let question = format!("{note:?} {known:?}");
+            let found = self.kept.lock().expect("no holder panics").get(&question).cloned();
             let count = usize::from(found.is_some());
             self.recalled.fetch_add(count, std::sync::atomic::Ordering::Relaxed);
             found
         }
 
-        fn keep(&self, question: Digest, valid: &[Cosignature]) {
+        fn keep(&self, note: &SignedNote, known: &[KnownSigner], valid: &[Cosignature]) {
+            let question = format!("{note:?} {known:?}");
             let before =
                 self.kept.lock().expect("no holder panics").insert(question, valid.to_vec());
             assert_eq!(before, None, "what is remembered is not checked again");

@@ -3,7 +3,6 @@
 //!
 //! Owns the chain, which exists only in memory. Must never count a proof that fails its check.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -11,8 +10,8 @@ use ledger_proof::block_log::{consistency_path, inclusion_path};
 use ledger_proof::trust::BundleVoter;
 use ledger_proof::{
     BlockHeader, BlockProof, Checkpoint, ConsistencyProof, Cosignature, CosignatureCache,
-    EntryPosition, Frontier, LogNodes, NodeKey, Origin, ReadFault, ReadHeight, ReadItem,
-    ReadRequest, Record, SignedNote, StateTree, Threshold, TimeRule, Trust, TrustBundle,
+    EntryPosition, Frontier, KnownSigner, LogNodes, NodeKey, Origin, ReadFault, ReadHeight,
+    ReadItem, ReadRequest, Record, SignedNote, StateTree, Threshold, TimeRule, Trust, TrustBundle,
     VerifiedCheckpoint, VerifiedRead, VerifiedValue, hash, transaction,
 };
 use ledger_types::{Digest, NodeId, StateKey, VaultRef};
@@ -367,17 +366,22 @@ fn check_times(
     (us_each(times[times.len() / 2], 1), us_each(times[times.len() - 1], 1))
 }
 
-/// The signed checkpoints that a client has verified.
+/// The signed checkpoint that a client has verified last.
 #[derive(Default)]
-struct Notes(Mutex<BTreeMap<Digest, Vec<Cosignature>>>);
+struct Notes(Mutex<Option<CheckedNote>>);
+
+type CheckedNote = (SignedNote, Vec<KnownSigner>, Vec<Cosignature>);
 
 impl CosignatureCache for Notes {
-    fn recall(&self, question: &Digest) -> Option<Vec<Cosignature>> {
-        self.0.lock().expect("nothing panics with it").get(question).cloned()
+    fn recall(&self, note: &SignedNote, known: &[KnownSigner]) -> Option<Vec<Cosignature>> {
+        let last = self.0.lock().expect("nothing panics with it");
+        let (checked, signers, valid) = last.as_ref()?;
+        (checked == note && signers == known).then(|| valid.clone())
     }
 
-    fn keep(&self, question: Digest, valid: &[Cosignature]) {
-        self.0.lock().expect("nothing panics with it").insert(question, valid.to_vec());
+    fn keep(&self, note: &SignedNote, known: &[KnownSigner], valid: &[Cosignature]) {
+        let checked = (note.clone(), known.to_vec(), valid.to_vec());
+        *self.0.lock().expect("nothing panics with it") = Some(checked);
     }
 }
 

@@ -8,7 +8,9 @@ use std::collections::{HashMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ledger_proof::{Cosignature, CosignatureCache, Fork, VerifiedCheckpoint, hash};
+use ledger_proof::{
+    Cosignature, CosignatureCache, Fork, KnownSigner, SignedNote, VerifiedCheckpoint, hash,
+};
 use ledger_types::{Digest, VaultRef};
 use parking_lot::Mutex;
 
@@ -21,7 +23,7 @@ const LOGS_MAX: usize = 16_384;
 /// Verified sizes of a log that are remembered besides the newest.
 const HISTORY_MAX: usize = 64;
 /// Verified signed checkpoints that are remembered per log. Readers of one log mostly see the same one at a time.
-const NOTES_MAX: usize = 8;
+const NOTES_MAX: usize = 4;
 
 fn same_log_state(left: &VerifiedCheckpoint, right: &VerifiedCheckpoint) -> bool {
     (&left.origin, left.size, left.root) == (&right.origin, right.size, right.root)
@@ -60,22 +62,37 @@ pub(crate) struct LogMemory {
 /// The latest signed checkpoints of a log whose signatures were valid, with their valid cosignatures.
 #[derive(Debug, Default)]
 pub(crate) struct NoteMemory {
-    checked: Mutex<VecDeque<(Digest, Vec<Cosignature>)>>,
+    checked: Mutex<VecDeque<CheckedNote>>,
+}
+
+/// Kept whole, because comparing a note costs far less than hashing it.
+#[derive(Debug)]
+struct CheckedNote {
+    note: SignedNote,
+    known: Vec<KnownSigner>,
+    valid: Vec<Cosignature>,
+}
+
+impl CheckedNote {
+    fn is_of(&self, note: &SignedNote, known: &[KnownSigner]) -> bool {
+        self.note == *note && self.known == known
+    }
 }
 
 impl CosignatureCache for NoteMemory {
-    fn recall(&self, question: &Digest) -> Option<Vec<Cosignature>> {
+    fn recall(&self, note: &SignedNote, known: &[KnownSigner]) -> Option<Vec<Cosignature>> {
         let checked = self.checked.lock();
-        checked.iter().find(|(of, _)| of == question).map(|(_, valid)| valid.clone())
+        checked.iter().find(|one| one.is_of(note, known)).map(|one| one.valid.clone())
     }
 
-    fn keep(&self, question: Digest, valid: &[Cosignature]) {
+    fn keep(&self, note: &SignedNote, known: &[KnownSigner], valid: &[Cosignature]) {
         let mut checked = self.checked.lock();
-        if checked.iter().any(|(of, _)| *of == question) {
+        if checked.iter().any(|one| one.is_of(note, known)) {
             return;
         }
         checked.truncate(NOTES_MAX - 1);
-        checked.push_front((question, valid.to_vec()));
+        let (note, known, valid) = (note.clone(), known.to_vec(), valid.to_vec());
+        checked.push_front(CheckedNote { note, known, valid });
     }
 }
 
@@ -141,6 +158,11 @@ impl LogMemory {
             state.loaded = true;
         }
         Ok(state.known.clone())
+    }
+
+    /// True if [`LogMemory::remember`] may block on disk I/O.
+    pub(crate) fn is_on_disk(&self) -> bool {
+        self.file.is_some()
     }
 
     /// True if this state of the log was proved to be a prefix of the known one.
@@ -227,7 +249,7 @@ fn log_name(domain: &str, vault: VaultRef) -> String {
 mod tests {
     use std::fs;
 
-    use ledger_proof::Origin;
+    use ledger_proof::{NoteSignature, Origin};
 
     use super::*;
 
@@ -269,6 +291,22 @@ mod tests {
         assert_eq!(log.known().unwrap(), Some(known(5)));
         assert!(log.is_ancestor(3, &Digest([3; 32])) && log.is_ancestor(5, &Digest([5; 32])));
         assert!(!log.is_ancestor(4, &Digest([4; 32])) && !log.is_ancestor(3, &Digest([5; 32])));
+    }
+
+    #[test]
+    fn note_memory_recalls_only_the_same_signatures_and_keys() {
+        let note = |signature| {
+            let (name, key_id, signature) = ("a".to_owned(), [0; 4], vec![signature]);
+            let signatures = vec![NoteSignature { name, key_id, signature }];
+            SignedNote { text: "text\n".to_owned(), signatures }
+        };
+        let signers = |key| [KnownSigner { name: "a".to_owned(), public_key: [key; 32] }];
+        let (memory, valid) =
+            (NoteMemory::default(), [Cosignature { public_key: [1; 32], time: 7 }]);
+        memory.keep(&note(1), &signers(1), &valid);
+        assert_eq!(memory.recall(&note(1), &signers(1)), Some(valid.to_vec()));
+        assert_eq!(memory.recall(&note(2), &signers(1)), None);
+        assert_eq!(memory.recall(&note(1), &signers(2)), None);
     }
 
     #[test]
