@@ -1,8 +1,8 @@
 //! Reads of state, on the caller's own thread, without the driver.
 //!
-//! Owns the mapping from [`StateView`] to RocksDB; which view of the rows a read sees: one snapshot per call, or the store
-//! itself under the state machine's lock for proofs of the tip; and the cache of earlier heights' trees. Must never write,
-//! nor decide whether a read is fresh enough: for a linearizable one, [`crate::ShardHandle::read`] has done so before.
+//! Owns the mapping from [`StateView`] to RocksDB; which view of the rows a read sees: one snapshot per call, none for
+//! point reads, or the store itself under the state machine's lock for proofs of the tip; and the cache of earlier heights'
+//! trees. Must never write, nor decide whether a read is fresh enough: a lease or [`crate::ShardHandle::read`] does that.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,6 +26,7 @@ use crate::damage::{DamagedReplicas, is_passing};
 use crate::store::{Store, StoreError, engine};
 
 mod replicas;
+mod tip_view;
 
 /// Size of the cache of state trees of earlier heights, in bytes.
 const PAST_TREES_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -241,14 +242,13 @@ impl StateReader {
 
     /// The row of a vault that exists or existed: its tip, roots, owner, floors and status.
     pub fn tip(&self, vault: VaultRef) -> Result<VaultRow, QueryError> {
-        self.seen(vault, query::stored_row(&self.view(), vault))
+        self.seen(vault, self.tip_view(vault).and_then(|view| query::stored_row(&view, vault)))
     }
 
     /// An entity at the tip, whether it has expired or not.
     pub fn entity(&self, vault: VaultRef, key: &str) -> Result<Option<Entity>, QueryError> {
         // At Unix time 0 nothing has expired.
-        let found = query::entity(&self.view(), vault, key, None, 0);
-        self.seen(vault, found).map(|(_, entity)| entity)
+        self.point_read(vault, |view| Ok(query::entity(view, vault, key, None, 0)?.1))
     }
 
     /// An entity at a height, or at the tip, and that height. Expiry is checked at `clock_ns` (Unix nanoseconds) or the
@@ -260,9 +260,10 @@ impl StateReader {
         at_height: Option<u64>,
         clock_ns: u64,
     ) -> Result<(u64, Option<Entity>), QueryError> {
-        let view = self.view();
-        let time_s = query::read_time_s(&view, vault, at_height, clock_ns)?;
-        self.seen(vault, query::entity(&view, vault, key, at_height, time_s))
+        self.point_read(vault, |view| {
+            let time_s = query::read_time_s(view, vault, at_height, clock_ns)?;
+            query::entity(view, vault, key, at_height, time_s)
+        })
     }
 
     /// Several entities at the tip, in the order of the keys, and the tip's height.
@@ -284,7 +285,7 @@ impl StateReader {
         at_height: Option<u64>,
         clock_ns: u64,
     ) -> Result<u64, QueryError> {
-        query::read_time_s(&self.view(), vault, at_height, clock_ns)
+        self.point_read(vault, |view| query::read_time_s(view, vault, at_height, clock_ns))
     }
 
     /// A page of entities.
@@ -321,7 +322,7 @@ impl StateReader {
         (resource, relation, subject): (&str, &str, &str),
     ) -> Result<(u64, bool), QueryError> {
         let key = StateKey::by_resource(resource, relation, subject);
-        self.seen(vault, query::has_relationship(&self.view(), vault, &key))
+        self.point_read(vault, |view| query::has_relationship(view, vault, &key))
     }
 
     /// A page of the resources of one type.
@@ -369,12 +370,12 @@ impl StateReader {
         old_size: u64,
         new_size: u64,
     ) -> Result<Vec<Digest>, QueryError> {
-        self.seen(vault, query::consistency(&self.view(), vault, old_size, new_size))
+        self.point_read(vault, |view| query::consistency(view, vault, old_size, new_size))
     }
 
     /// The last sequence that a client committed on a vault; 0 for none.
     pub fn client_sequence(&self, vault: VaultRef, client: &str) -> Result<u64, QueryError> {
-        self.seen(vault, query::client_sequence(&self.view(), vault, client))
+        self.point_read(vault, |view| query::client_sequence(view, vault, client))
     }
 
     /// Proves a vault's tip and what it holds for `keys`, with a consistency proof from `known_size` blocks. Waits for

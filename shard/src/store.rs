@@ -10,6 +10,7 @@ mod options;
 mod replaced_tables;
 mod retirement;
 mod rows;
+mod tips;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -34,6 +35,8 @@ pub use options::StoreConfig;
 use replaced_tables::ReplacedTables;
 use rows::LogGate;
 pub(crate) use rows::StoreBatch;
+pub(crate) use tips::Tip;
+use tips::TipCache;
 
 /// Directory of the database inside the data directory.
 const DATABASE_DIRECTORY: &str = "db";
@@ -54,6 +57,7 @@ pub struct Store {
     /// For each damaged block, the vaults whose rows in it were replaced since the start.
     replaced: Mutex<BTreeMap<bad_block::Place, BTreeSet<VaultRef>>>,
     replaced_tables: ReplacedTables,
+    tips: TipCache,
     memory: options::SharedMemory,
     id: StoreId,
     boots: u64,
@@ -115,6 +119,7 @@ impl Store {
             log_gate,
             replaced,
             replaced_tables,
+            tips: TipCache::default(),
             memory,
             id,
             boots: 0,
@@ -269,6 +274,11 @@ impl Store {
     /// The lines of tables that were replaced since the `vaults` family was last read completely.
     pub(crate) fn replaced_tables(&self) -> &ReplacedTables {
         &self.replaced_tables
+    }
+
+    /// The cache of vault rows.
+    pub(crate) fn tips(&self) -> &TipCache {
+        &self.tips
     }
 
     /// The number of the last write. Every later view has a number that is not lower.

@@ -79,7 +79,10 @@ pub fn entity(
     let height = read_height(&row, at_height)?;
     let state_key = StateKey::entity(key);
     let mut values = Values::new(view, vault);
-    let found = find(view, vault, &state_key, height)?;
+    let found = match height == row.height {
+        true => find_current(view, vault, &state_key)?,
+        false => find(view, vault, &state_key, height)?,
+    };
     let found = found.filter(|version| !version.record.is_expired(time_s));
     let entity = found.map(|version| values.entity(state_key.as_bytes(), version)).transpose()?;
     Ok((height, entity))
@@ -125,7 +128,7 @@ pub fn has_relationship(
     key: &StateKey,
 ) -> Result<(u64, bool), QueryError> {
     let height = vault_row(view, vault)?.height;
-    Ok((height, find(view, vault, key, height)?.is_some()))
+    Ok((height, find_current(view, vault, key)?.is_some()))
 }
 
 /// The row of a vault that can be read here. A deleted vault keeps its rows and can be read like any other until it is
@@ -235,12 +238,9 @@ fn find(
     key: &StateKey,
     height: u64,
 ) -> Result<Option<Version>, ReadFault> {
-    let latest = view.get(Family::Latest, &latest_key(vault, key.as_bytes()))?;
-    if let Some(row) = latest {
-        let (record, value) = from_latest(&row)?;
-        if record.modified_height <= height {
-            return Ok(Some(Version { record, value: Some(value.to_vec()) }));
-        }
+    let current = find_current(view, vault, key)?;
+    if current.as_ref().is_some_and(|version| version.record.modified_height <= height) {
+        return Ok(current);
     }
     // The first record superseded above the height is the visible one, if it existed by then.
     let from = history_key(vault, key.as_bytes(), height + 1, 0);
@@ -254,19 +254,34 @@ fn find(
     Ok(record.map(|record| Version { record, value: None }))
 }
 
+/// The version of a key at the tip. Unlike [`find`], it needs no iterator to tell that the key is absent.
+fn find_current(
+    view: &dyn StateView,
+    vault: VaultRef,
+    key: &StateKey,
+) -> Result<Option<Version>, ReadFault> {
+    let row = view.get(Family::Latest, &latest_key(vault, key.as_bytes()))?;
+    row.as_deref().map(current_version).transpose()
+}
+
+fn current_version(row: &[u8]) -> Result<Version, ReadFault> {
+    let (record, value) = from_latest(row)?;
+    Ok(Version { record, value: Some(value.to_vec()) })
+}
+
 /// The current versions of several keys, in their order.
 fn find_latest(
     view: &dyn StateView,
     vault: VaultRef,
     keys: &[StateKey],
 ) -> Result<Vec<Option<Version>>, ReadFault> {
+    if let [key] = keys {
+        // A multi-get has a higher fixed cost.
+        return Ok(vec![find_current(view, vault, key)?]);
+    }
     let row_keys: Vec<_> = keys.iter().map(|key| latest_key(vault, key.as_bytes())).collect();
     let rows = view.multi_get(Family::Latest, &row_keys)?;
-    let version = |row: Vec<u8>| {
-        let (record, value) = from_latest(&row)?;
-        Ok(Version { record, value: Some(value.to_vec()) })
-    };
-    rows.into_iter().map(|row| row.map(version).transpose()).collect()
+    rows.into_iter().map(|row| row.as_deref().map(current_version).transpose()).collect()
 }
 
 /// Values of superseded records, read from bodies. Caches the last body: a list often reads one block.

@@ -6,7 +6,9 @@
 
 use std::ops::Range;
 
-use ledger_shard_core::rows::{VAULT_FAMILIES, split_owned_row_key, vault_range};
+use ledger_shard_core::rows::{
+    VAULT_FAMILIES, split_owned_row_key, split_vault_row_key, vault_range,
+};
 use ledger_shard_core::view::{Family, RowWrite};
 use ledger_types::VaultRef;
 use parking_lot::Mutex;
@@ -14,6 +16,7 @@ use rocksdb::{ColumnFamily, DB, ReadOptions, WriteBatch, WriteOptions};
 
 use super::Store;
 use super::error::{StoreError, engine};
+use super::tips::{Tip, TipChanges};
 
 impl Store {
     /// An empty batch with this initial capacity.
@@ -26,6 +29,7 @@ impl Store {
             has_ranges: false,
             replaced_tables: Vec::new(),
             table_lines: Vec::new(),
+            tips: TipChanges::default(),
         }
     }
 
@@ -111,7 +115,8 @@ impl Store {
                     return Ok(());
                 }
             }
-            self.db.write_opt(batch, &WriteOptions::default())
+            let changes = TipChanges { has_range: true, ..TipChanges::default() };
+            self.tips.write_through(changes, || self.db.write_opt(batch, &WriteOptions::default()))
         })?;
         failed.map_or(Ok(()), Err)
     }
@@ -153,6 +158,7 @@ pub(crate) struct StoreBatch<'a> {
     replaced_tables: Vec<Vec<u8>>,
     /// The lines of shards' tables that are written.
     table_lines: Vec<Vec<u8>>,
+    tips: TipChanges,
 }
 
 impl StoreBatch<'_> {
@@ -160,11 +166,21 @@ impl StoreBatch<'_> {
         if family == Family::Vaults && split_owned_row_key(key).is_some() {
             self.table_lines.push(key.to_vec());
         }
+        self.note_tip(family, key, Some(value));
         self.batch.put_cf(self.families[family as usize], key, value);
     }
 
     pub(crate) fn delete(&mut self, family: Family, key: &[u8]) {
+        self.note_tip(family, key, None);
         self.batch.delete_cf(self.families[family as usize], key);
+    }
+
+    fn note_tip(&mut self, family: Family, key: &[u8], value: Option<&[u8]>) {
+        if family == Family::Vaults
+            && let Some(vault) = split_vault_row_key(key)
+        {
+            self.tips.rows.push((vault, value.map(Tip::from)));
+        }
     }
 
     /// Deletes the rows `from <= key < to`.
@@ -172,6 +188,7 @@ impl StoreBatch<'_> {
         self.has_ranges = true;
         if family == Family::Vaults {
             self.replaced_tables.push(from.to_vec());
+            self.tips.has_range = true;
         }
         self.batch.delete_range_cf(self.families[family as usize], from, to);
     }
@@ -218,9 +235,9 @@ impl StoreBatch<'_> {
             #[cfg(feature = "failpoints")]
             options.disable_wal(is_sabotaged());
             let changes_tables = self.changes_tables();
-            let StoreBatch { store, batch, replaced_tables, table_lines, .. } = self;
+            let StoreBatch { store, batch, replaced_tables, table_lines, tips, .. } = self;
             store.log_gate.write(|| {
-                store.db.write_opt(batch, &options)?;
+                store.tips.write_through(tips, || store.db.write_opt(batch, &options))?;
                 if changes_tables {
                     store.replaced_tables.add(replaced_tables, table_lines);
                 }
@@ -236,7 +253,8 @@ impl StoreBatch<'_> {
         if self.batch.is_empty() {
             return Ok(());
         }
-        assert!(!self.changes_tables(), "no row of the vaults family bypasses the log");
+        let has_vault_rows = self.changes_tables() || !self.tips.is_empty();
+        assert!(!has_vault_rows, "no row of the vaults family bypasses the log");
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         options.set_low_pri(true);

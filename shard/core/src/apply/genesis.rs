@@ -89,8 +89,7 @@ pub(crate) fn born(
         key: owned_row_key(owner, vault),
         value: Some(OwnedRow { owner_epoch, state: OwnedState::Active }.encode()),
     };
-    let (session_floor_time_ns, keys_since_flush) = (None, 0);
-    let state = LoadedVault { row, frontier, tree, session_floor_time_ns, keys_since_flush };
+    let state = LoadedVault::new(row, frontier, tree);
     let descriptor = (key, [&record.encode()[..], &value].concat());
     NewVault { state: Box::new(state), header, header_bytes, descriptor, owned }
 }

@@ -2,7 +2,6 @@
 //!
 //! Owns how the in-memory trees are used for them. Must never run during a batch.
 
-use ledger_proof::StateTree;
 use ledger_types::{StateKey, VaultRef};
 
 use super::Applier;
@@ -21,8 +20,22 @@ impl Applier {
         known_size: Option<u64>,
         view: &dyn StateView,
     ) -> Result<StateProof, QueryError> {
-        let sizes = LogSizes { log_size: None, known_size };
-        self.on_tip(vault, view, |tip, tree| tip.prove(tree, keys, sizes))
+        self.on_tip(vault, view, |state| {
+            let LoadedVault { row, tree, proved_tip, .. } = state;
+            let tip = StateAt { view, vault, row, height: row.height };
+            if known_size.is_some() {
+                return tip.prove(tree, keys, LogSizes { log_size: None, known_size });
+            }
+            // The header and its inclusion path take a read for each level of the log, and change only with the log.
+            let is_current = |proof: &StateProof| {
+                (proof.log_root, proof.log_epoch) == (row.log_root, row.log_epoch)
+            };
+            let in_log = match proved_tip {
+                Some(proof) if is_current(proof) => proof,
+                _ => proved_tip.insert(Box::new(tip.in_log(LogSizes::default())?)),
+            };
+            Ok(StateProof { keys: tip.prove_keys(tree, keys)?, ..StateProof::clone(in_log) })
+        })
     }
 
     /// Proves a list of the tip's state, or the next page of one that was proved at the same tip, with its values.
@@ -35,14 +48,16 @@ impl Applier {
         view: &dyn StateView,
     ) -> Result<Option<ProvedList>, QueryError> {
         let sizes = LogSizes { log_size: None, known_size };
-        self.on_tip(vault, view, |tip, tree| tip.prove_list(tree, request, sizes))
+        self.on_tip(vault, view, |LoadedVault { row, tree, .. }| {
+            StateAt { view, vault, row, height: row.height }.prove_list(tree, request, sizes)
+        })
     }
 
     fn on_tip<T>(
         &mut self,
         vault: VaultRef,
         view: &dyn StateView,
-        work: impl FnOnce(&StateAt<'_>, &mut StateTree) -> Result<T, QueryError>,
+        work: impl FnOnce(&mut LoadedVault) -> Result<T, QueryError>,
     ) -> Result<T, QueryError> {
         assert!(!self.is_ahead, "proofs are made between rounds");
         let mut state = match self.cache.take(vault) {
@@ -51,10 +66,7 @@ impl Applier {
         };
         let done = match state.row.status {
             VaultStatus::Purged => Err(QueryError::UnknownVault),
-            _ => {
-                let LoadedVault { row, tree, .. } = &mut *state;
-                work(&StateAt { view, vault, row, height: row.height }, tree)
-            }
+            _ => work(&mut state),
         };
         if !matches!(done, Err(QueryError::Fault(_))) {
             self.cache.put(vault, state);

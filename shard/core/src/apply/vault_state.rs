@@ -16,6 +16,7 @@ use ledger_types::{Digest, ShardId, StateKey, VaultRef};
 use super::operations::Slots;
 use super::output::ApplyOutput;
 use super::sessions::Sessions;
+use crate::query::StateProof;
 use crate::rows::{
     Family, LogNodeRow, OwnedRow, VAULT_FAMILIES, VaultRow, VaultStatus, block_body_key,
     block_header_key, block_log_node_key, decode_body, owned_row_key, stored_vault_row,
@@ -30,6 +31,8 @@ const RECONCILE_KEYS_MAX: usize = 16_384;
 const PAGE_BYTES_PER_KEY: u64 = 300;
 /// Estimated memory of a vault's state without its tree.
 const FIXED_BYTES: usize = 1024;
+/// Estimated memory of a header with its inclusion path.
+const PROVED_TIP_BYTES: usize = 1024;
 /// Most vaults that one batch flushes to make room.
 const FLUSHES_PER_BATCH: usize = 64;
 /// Most vaults that one batch considers for eviction.
@@ -47,6 +50,8 @@ pub(crate) struct LoadedVault {
     pub session_floor_time_ns: Option<u64>,
     /// Changed keys since the tree was flushed.
     pub keys_since_flush: u64,
+    /// The header and inclusion path of the last block that was proved as the tip.
+    pub proved_tip: Option<Box<StateProof>>,
 }
 
 impl LoadedVault {
@@ -74,19 +79,27 @@ impl LoadedVault {
                 what: "the state tree has another root than its row",
             });
         }
-        let session_floor_time_ns = None;
-        let state = LoadedVault { row, frontier, tree, session_floor_time_ns, keys_since_flush };
-        Ok(Some(Box::new(state)))
+        Ok(Some(Box::new(LoadedVault {
+            keys_since_flush,
+            ..LoadedVault::new(row, frontier, tree)
+        })))
+    }
+
+    /// The state of a vault whose tree has no unflushed changes.
+    pub(crate) fn new(row: VaultRow, frontier: Frontier, tree: StateTree) -> LoadedVault {
+        let (session_floor_time_ns, keys_since_flush, proved_tip) = (None, 0, None);
+        LoadedVault { row, frontier, tree, session_floor_time_ns, keys_since_flush, proved_tip }
     }
 
     /// The state of a purged vault: only its row is left.
     pub(crate) fn purged(row: VaultRow) -> LoadedVault {
         let (frontier, tree) = (Frontier::new(), StateTree::open(&row.tree_anchor));
-        LoadedVault { row, frontier, tree, session_floor_time_ns: None, keys_since_flush: 0 }
+        LoadedVault::new(row, frontier, tree)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.tree.memory_bytes().saturating_add(FIXED_BYTES)
+        let proof_bytes = if self.proved_tip.is_some() { PROVED_TIP_BYTES } else { 0 };
+        self.tree.memory_bytes().saturating_add(FIXED_BYTES).saturating_add(proof_bytes)
     }
 
     /// Estimated bytes of the pages that a flush would write.

@@ -95,7 +95,7 @@ pub(crate) struct StateAt<'a> {
 
 impl<'a> StateAt<'a> {
     /// Header, inclusion and consistency. Errors if a size is not one that the block log had since this block.
-    fn in_log(&self, sizes: LogSizes) -> Result<StateProof, QueryError> {
+    pub(crate) fn in_log(&self, sizes: LogSizes) -> Result<StateProof, QueryError> {
         let StateAt { view, vault, row, height } = *self;
         let log_size = sizes.log_size.unwrap_or(row.log_size);
         let known_size = sizes.known_size.unwrap_or(0);
@@ -131,7 +131,7 @@ impl<'a> StateAt<'a> {
         Ok(StateProof { keys: self.prove_keys(tree, keys)?, ..proof })
     }
 
-    fn prove_keys(
+    pub(crate) fn prove_keys(
         &self,
         tree: &mut StateTree,
         keys: &[StateKey],

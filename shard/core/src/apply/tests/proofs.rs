@@ -6,7 +6,8 @@ use ledger_types::{Digest, StateKey, VaultRef};
 use super::harness::*;
 use crate::apply::{ApplyConfig, StateProof};
 use crate::query::QueryError;
-use crate::view::Family;
+use crate::rows::block_header_key;
+use crate::view::{Family, RowWrite};
 
 fn verify(machine: &Machine, proof: &StateProof, keys: &[StateKey], known: Option<(u64, Digest)>) {
     let header = ledger_proof::BlockHeader::decode(&proof.header).unwrap();
@@ -29,6 +30,21 @@ fn verify(machine: &Machine, proof: &StateProof, keys: &[StateKey], known: Optio
                 assert_eq!((presence, &proved.value), (Presence::Present(record), &Some(value)));
             }
         }
+    }
+}
+
+#[test]
+fn proof_of_the_tip_reads_its_header_once_per_block() {
+    let mut machine = Machine::with(ApplyConfig::default());
+    let keys = [StateKey::entity("key")];
+    for value in ["first", "second", "third"] {
+        machine.commit(&[set("key", value)]);
+        let proof = machine.applier.prove(vault(), &keys, None, &machine.rows).unwrap();
+        verify(&machine, &proof, &keys, None);
+        let mut rows = machine.rows.clone();
+        let key = block_header_key(vault(), proof.height);
+        rows.write([RowWrite { family: Family::Blocks, key, value: None }]);
+        assert_eq!(machine.applier.prove(vault(), &keys, None, &rows), Ok(proof));
     }
 }
 
