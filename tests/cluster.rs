@@ -37,6 +37,7 @@ mod heights;
 mod hostile;
 mod hot_shards;
 mod joining;
+mod leases;
 mod limits;
 mod load;
 mod log_files;

@@ -147,6 +147,11 @@ impl EventLoop {
                 self.reads.insert(token.0, waiting);
                 self.inputs.push(Input::Read { shard, token, deadline_ms });
             }
+            Event::AwaitApplied { shard, index, waiting } => {
+                let token = self.token();
+                self.reads.insert(token.0, waiting);
+                self.inputs.push(Input::AwaitApplied { shard, token, index });
+            }
             Event::Messages { from, messages, permit } => {
                 for message in &messages {
                     self.open(message.shard);
@@ -213,6 +218,8 @@ impl EventLoop {
     /// Executes a step's effects. Replies that do not depend on the disk are sent before disk writes.
     pub(crate) fn execute(&mut self) {
         let mut effects = mem::take(&mut self.effects);
+        // Before the messages, which may announce a commit index, transfer leadership or grant a vote.
+        self.statuses.publish_leases(&effects.leases);
         if !effects.messages.is_empty() {
             crash_point!("crash::send");
             self.metrics.messages_out.fetch_add(effects.messages.len() as u64, Ordering::Relaxed);

@@ -4,6 +4,8 @@
 //! take most writes. Must never wait for the driver, nor execute any of its work, nor block it for long: readers hold the
 //! table's lock only to copy.
 
+mod leases;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use ledger_shard_core::effects::{
     ReplicaStatus, Role, SnapshotPhase, StoppedReplica,
 };
 use ledger_shard_core::entry::Command;
+use ledger_shard_core::lease::PublishedLease;
 use ledger_shard_core::quorum_contact::{ContactLimits, QuorumContact};
 use ledger_shard_core::quorum_recovery::QuorumRecovery;
 use ledger_shard_core::snapshot::SnapshotId;
@@ -30,7 +33,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::callbacks::{ProposeCompletion, ReadCompletion, RowsCompletion};
 use crate::clock::Clock;
 use crate::damage::DamagedReplicas;
-use crate::ingress::{DiskRooms, Event, Gauge, OVERHEAD_BYTES, Waiter};
+use crate::ingress::{DiskRooms, Event, Gauge, OVERHEAD_BYTES, ReadWaiter, Waiter};
 use crate::metrics::{Metrics, MetricsReading};
 use crate::snapshots::SnapshotStore;
 
@@ -124,18 +127,27 @@ impl ShardHandle {
         led.is_some_and(|status| self.shared.rooms.refuses(&status, adds_data))
     }
 
-    /// Reports when a read that starts now may be served from the local state of the shard.
+    /// Reports when a read that starts now may be served from the local state of the shard. Always takes a ReadIndex
+    /// round, which on a leader also acquires or renews its lease.
     pub fn read(&self, shard: ShardId, deadline_ms: u64, completion: ReadCompletion) {
+        if let Some(waiting) = self.admit_read(completion) {
+            self.shared.metrics.reads.fetch_add(1, Ordering::Relaxed);
+            self.send(Event::Read { shard, deadline_ms, waiting });
+        }
+    }
+
+    /// Reserves memory for a read that waits for the driver, or refuses it.
+    fn admit_read(&self, completion: ReadCompletion) -> Option<ReadWaiter> {
         if self.is_closed() {
-            return completion(Err(Refusal::NotLeader(None)));
+            completion(Err(Refusal::NotLeader(None)));
+            return None;
         }
         let Some(permit) = self.shared.requests.take(OVERHEAD_BYTES) else {
             self.shared.metrics.refused_busy.fetch_add(1, Ordering::Relaxed);
-            return completion(Err(Refusal::Busy));
+            completion(Err(Refusal::Busy));
+            return None;
         };
-        self.shared.metrics.reads.fetch_add(1, Ordering::Relaxed);
-        let waiting = Waiter::new(completion, Refusal::NotLeader(None), permit);
-        self.send(Event::Read { shard, deadline_ms, waiting });
+        Some(Waiter::new(completion, Refusal::NotLeader(None), permit))
     }
 
     /// Returns the monotonic time as of which the replica here is known to have applied everything that its shard had
@@ -408,6 +420,7 @@ struct Gauges {
     reads: AtomicU64,
     vaults: BusyVaults,
     contact: Mutex<QuorumContact>,
+    lease: Mutex<PublishedLease>,
 }
 
 #[derive(Debug)]

@@ -172,6 +172,11 @@ pub(crate) enum Event {
         deadline_ms: u64,
         waiting: WriteWaiter,
     },
+    AwaitApplied {
+        shard: ShardId,
+        index: u64,
+        waiting: ReadWaiter,
+    },
     Read {
         shard: ShardId,
         deadline_ms: u64,

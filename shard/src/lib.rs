@@ -98,6 +98,7 @@ pub use ledger_shard_core::effects::{
 pub use ledger_shard_core::entry::{Command, ELASTIC_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL_MIN};
 pub use ledger_shard_core::integrity;
 pub use ledger_shard_core::leadership_transfers::LeadershipTransfers;
+pub use ledger_shard_core::lease::{LEASE_MS, LeaseRead};
 pub use ledger_shard_core::query::{
     self, ContentCursor, ContentPage, ContentQuery, Entity, EntityQuery, ListRequest, LogSizes,
     Page, PageLimits, ProvedList, QueryError, Relationship, RelationshipQuery, ResourceQuery,

@@ -107,8 +107,10 @@ counters! {
         apply_backlog_bytes: AtomicU64,
         blocks: AtomicU64,
         proposals: AtomicU64,
-        /// Linearizable reads accepted.
+        /// Requests for a ReadIndex round. Concurrent ones share a round.
         reads: AtomicU64,
+        /// Linearizable reads that a leader lease confirmed.
+        lease_reads: AtomicU64,
         /// Requests refused because of the limit on bytes in flight.
         refused_busy: AtomicU64,
         /// Requests that the core refused.

@@ -242,8 +242,15 @@ settings! {
     tick_ms: u64 {
         env: "LEDGER_TICK_MS", flag: "tick-ms",
         default: Written("50"),
-        doc: "Raft tick in milliseconds. Elections begin after 10 to 20 ticks without a leader",
+        doc: "Raft tick in milliseconds. Elections begin after 10 to 20 ticks without a leader, but not before 500 ms",
         parse: |text, _| number(text, 5, 1_000),
+    }
+    lease_reads: bool {
+        env: "LEDGER_LEASE_READS", flag: "lease-reads",
+        default: Written("true"),
+        doc: "Serve linearizable reads under a leader lease, without asking a quorum each time. Turn it off if a \
+            hypervisor may stop this machine's clock",
+        parse: |text, _| flag(text),
     }
     checkpoint_interval: Duration {
         env: "LEDGER_CHECKPOINT_INTERVAL_MS", flag: "checkpoint-interval-ms",

@@ -96,6 +96,7 @@ fn read_logs(set: &MetricSet, shards: &[Arc<ReplicaStatus>], now_wall_ns: u64) {
 /// Adds what the threads of the shards counted.
 pub fn read_driver(set: &MetricSet, driver: &MetricsReading) {
     read_raft(set, driver);
+    read_leases(set, driver);
     read_state_machine(set, driver);
     read_snapshots(set, driver);
 }
@@ -147,6 +148,19 @@ fn read_raft(set: &MetricSet, driver: &MetricsReading) {
         "ledger_raft_groups_per_sync",
         "Shards whose writes shared one sync of the log. The sum counts each sync at its bucket's lower end.",
         &driver.shards_per_sync,
+    );
+}
+
+fn read_leases(set: &MetricSet, driver: &MetricsReading) {
+    set.read_counter(
+        "ledger_raft_lease_reads_total",
+        "Linearizable reads served under a leader lease.",
+        driver.lease_reads,
+    );
+    set.read_counter(
+        "ledger_raft_read_index_requests_total",
+        "Requests for a ReadIndex round: reads without a lease, renewals, signatures and probes.",
+        driver.reads,
     );
 }
 

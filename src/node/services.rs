@@ -331,6 +331,7 @@ fn driver_config(config: &Config) -> DriverConfig {
     DriverConfig {
         core: CoreConfig {
             tick_ms: config.tick_ms,
+            lease_ms: if config.lease_reads { ledger_shard::LEASE_MS } else { 0 },
             // Nodes decide by their copies of the cluster metadata: a new vault waits until its shard's leader knows it.
             prompt_shard: Some(ShardId::SYSTEM),
             log_entries_max: config.raft_log_entries_max,

@@ -16,7 +16,7 @@ use tonic::Response;
 
 use super::call::{Call, Owner, Place, RemoteNode, RouteAttempts};
 use crate::error::Failure;
-use crate::shards::read_index;
+use crate::shards::{await_applied, read_index};
 
 /// How long a request waits for a permit to read an earlier height.
 const PERMIT_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -149,10 +149,8 @@ impl Call {
         match self.place(vault, Reach::Leader, attempt).await? {
             Place::There(remote) => Ok(ReadPlace::There(remote)),
             Place::Here(owner) => {
-                if freshness.consistency == Consistency::Linearizable {
-                    self.barrier(owner.shard).await?;
-                }
-                Ok(ReadPlace::Here(owner, Box::new(self.owned_row(owner)?)))
+                let row = self.fresh_row(owner, freshness.consistency).await?;
+                Ok(ReadPlace::Here(owner, Box::new(row)))
             }
         }
     }
@@ -167,7 +165,33 @@ impl Call {
         }
     }
 
-    /// Waits until everything acknowledged before now is applied here.
+    /// The vault's row on its leader. For a linearizable read it includes everything acknowledged before now, which the
+    /// leader's lease confirms if it has one, and otherwise a ReadIndex round.
+    pub(crate) async fn fresh_row(
+        &self,
+        owner: Owner,
+        consistency: Consistency,
+    ) -> Result<VaultRow, Failure> {
+        if consistency == Consistency::Eventual {
+            return self.owned_row(owner);
+        }
+        let (shards, shard) = (&self.context.shards, owner.shard);
+        if let Some(read) = shards.begin_lease_read(shard) {
+            if !read.is_applied {
+                let applied = await_applied(shards, shard, read, self.deadline.check()?).await;
+                applied.map_err(|refusal| self.refused(shard, refusal))?;
+            }
+            let row = self.owned_row(owner);
+            if shards.confirm_lease_read(shard, read) {
+                return row;
+            }
+        }
+        self.barrier(shard).await?;
+        self.owned_row(owner)
+    }
+
+    /// Waits until everything acknowledged before now is applied here. Always takes a ReadIndex round, as signatures
+    /// require: they must not depend on clock rates.
     pub(crate) async fn barrier(&self, shard: ShardId) -> Result<u64, Failure> {
         #[cfg(feature = "failpoints")]
         fail::fail_point!("sabotage::no_barrier", |_| Ok(0));

@@ -7,4 +7,4 @@ pub mod leadership;
 mod requests;
 pub mod vault_contact;
 
-pub use requests::{persist, propose_own, propose_to_vault, read_index};
+pub use requests::{await_applied, persist, propose_own, propose_to_vault, read_index};

@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use ledger_shard::{
-    Command, CommandKind, CommandResult, ProposeOutcome, Refusal, RowWrite, ShardHandle, VaultRow,
+    Command, CommandKind, CommandResult, LeaseRead, ProposeOutcome, ReadCompletion, Refusal,
+    RowWrite, ShardHandle, VaultRow,
 };
 use ledger_types::{ShardId, VaultRef};
 use tokio::sync::oneshot;
@@ -56,8 +57,24 @@ pub async fn read_index(
     time_max: Duration,
 ) -> Result<u64, Refusal> {
     let deadline_ms = shards.deadline_ms(time_max);
-    let confirmed = result_of(|completion| shards.read(shard, deadline_ms, completion));
-    match tokio::time::timeout(time_max, confirmed).await {
+    read_answer(time_max, |completion| shards.read(shard, deadline_ms, completion)).await
+}
+
+/// Waits until the index of a lease read is applied here. Errors like [`read_index`].
+pub async fn await_applied(
+    shards: &ShardHandle,
+    shard: ShardId,
+    read: LeaseRead,
+    time_max: Duration,
+) -> Result<u64, Refusal> {
+    read_answer(time_max, |completion| shards.await_applied(shard, read, completion)).await
+}
+
+async fn read_answer(
+    time_max: Duration,
+    submit: impl FnOnce(ReadCompletion),
+) -> Result<u64, Refusal> {
+    match tokio::time::timeout(time_max, result_of(submit)).await {
         Ok(confirmed) => confirmed.unwrap_or(Err(Refusal::NotLeader(None))),
         Err(_) => Err(Refusal::Expired),
     }

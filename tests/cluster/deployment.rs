@@ -46,8 +46,8 @@ fn promised_names_have_their_defaults() {
     }
     // Since nodes come and go: how long one may be silent, and how long one waits to be let go. Since vaults leave
     // quarantine: whether operators want to look first. Since hot shards are split: from how many writes on.
-    // Since connections can be encrypted: where the certificate is.
-    assert!(settings.len() <= 45, "{} settings", settings.len());
+    // Since connections can be encrypted: where the certificate is. Since leader leases: whether the clock can stop.
+    assert!(settings.len() <= 46, "{} settings", settings.len());
 }
 
 #[test]

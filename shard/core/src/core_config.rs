@@ -5,6 +5,7 @@
 use ledger_types::ShardId;
 
 use crate::entry::FEATURE_LEVEL;
+use crate::lease::{LEASE_MS, VOTE_EMBARGO_MS};
 
 /// Settings of a node's shards. The same on every node of a cluster except the seed.
 #[derive(Clone, Debug)]
@@ -15,6 +16,10 @@ pub struct CoreConfig {
     pub election_ticks: usize,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
+    /// Duration of a leader lease: [`LEASE_MS`], or 0 to disable lease reads on this node.
+    pub lease_ms: u64,
+    /// [`VOTE_EMBARGO_MS`], even with `lease_ms` 0: other nodes' leases rely on it. Only the simulator changes it.
+    pub vote_embargo_ms: u64,
     /// The shard whose followers hear of every commit at once. Those of other shards hear of it with the next entries
     /// or heartbeat, which saves a message for each entry.
     pub prompt_shard: Option<ShardId>,
@@ -51,6 +56,8 @@ impl Default for CoreConfig {
             tick_ms: 50,
             election_ticks: 10,
             heartbeat_ticks: 2,
+            lease_ms: LEASE_MS,
+            vote_embargo_ms: VOTE_EMBARGO_MS,
             prompt_shard: None,
             spread_ticks: 40,
             max_message_bytes: 256 * 1024,

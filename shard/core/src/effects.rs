@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ledger_types::{NodeId, ReplicaId, ShardId};
 
 use crate::entry::LogEntry;
+use crate::lease::Lease;
 pub use crate::raft_state::{ConfState, HardState, Replica};
 use crate::refused_message::RefusedMessage;
 use crate::snapshot::{SnapshotId, SnapshotManifest};
@@ -172,6 +173,8 @@ pub enum Input {
         /// Monotonic milliseconds after which the request has expired.
         deadline_ms: u64,
     },
+    /// Report with a [`ReadAnswer`] when the index of a [`crate::lease::LeaseRead`] is applied.
+    AwaitApplied { shard: ShardId, token: Token, index: u64 },
     /// A message arrived.
     Message { from: NodeId, message: RaftMessage },
     /// Everything up to this Ready of the shard is durable.
@@ -535,6 +538,9 @@ impl ReplicaStatus {
 #[derive(Debug, Default)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct Effects {
+    /// Leases that changed or ended. Readers must see them before any message leaves: it may announce a commit index,
+    /// transfer leadership or grant a vote.
+    pub leases: Vec<(ShardId, Option<Lease>)>,
     /// Messages that may be sent at once (a leader's; Raft thesis 10.2.1) or whose Ready is durable (invariant I1).
     pub messages: Vec<OutMessage>,
     /// Rows for the step's write batch.

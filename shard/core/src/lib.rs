@@ -16,6 +16,7 @@ pub mod entry;
 pub mod integrity;
 pub mod key_values;
 pub mod leadership_transfers;
+pub mod lease;
 mod node_core;
 pub mod query;
 pub mod quorum_contact;

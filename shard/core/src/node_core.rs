@@ -40,6 +40,9 @@ pub struct NodeCore {
     ticks_since_lag_check: u32,
     /// Also for shards that start later.
     preferred_leaders: BTreeMap<ShardId, ReplicaId>,
+    /// The vote embargo of replicas that start: it covers what they promised in an earlier process, or before they were
+    /// reopened. `None` before the first step.
+    embargo_end_ms: Option<u64>,
 }
 
 impl NodeCore {
@@ -51,6 +54,7 @@ impl NodeCore {
     /// Processes all inputs and returns the resulting effects. Received messages are handled before time advances, so
     /// that a stall does not look like a failed leader.
     pub fn step(&mut self, inputs: &mut Vec<Input>, now: Now, effects: &mut Effects) {
+        self.embargo_end_ms.get_or_insert(now.monotonic_ms + self.config.vote_embargo_ms);
         for input in inputs.drain(..) {
             self.handle(input, now, effects);
         }
@@ -58,7 +62,9 @@ impl NodeCore {
         for shard in mem::take(&mut self.dirty) {
             let Some(replica) = self.shards.get_mut(&shard) else { continue };
             let has_ended = replica.collect(now, effects);
+            replica.publish_lease(now.monotonic_ms, effects);
             if has_ended {
+                self.embargo_end_ms = self.embargo_end_ms.max(Some(replica.embargo_end_ms()));
                 self.shards.remove(&shard);
             }
         }
@@ -93,10 +99,11 @@ impl NodeCore {
             },
             Input::Read { shard, token, deadline_ms } => match self.visit(shard) {
                 Some(replica) => replica.read(token, deadline_ms),
-                None => {
-                    let result = Err(Refusal::NoReplica);
-                    effects.reads.push(ReadAnswer { token, result });
-                }
+                None => effects.reads.push(ReadAnswer { token, result: Err(Refusal::NoReplica) }),
+            },
+            Input::AwaitApplied { shard, token, index } => match self.visit(shard) {
+                Some(replica) => replica.await_applied(token, index),
+                None => effects.reads.push(ReadAnswer { token, result: Err(Refusal::NoReplica) }),
             },
             Input::Message { from, message } => self.message((from, now), &message, effects),
             Input::Persisted { shard, ready } => self.started(shard).persisted(ready, effects),
@@ -110,7 +117,7 @@ impl NodeCore {
                 let lagging_nodes = self.lagging_nodes.clone();
                 self.tell(shard, |one| one.give_up_lead(attempt, &lagging_nodes));
             }
-            Input::Campaign { shard } => self.tell(shard, RaftReplica::campaign),
+            Input::Campaign { shard } => self.tell(shard, |one| one.campaign(now.monotonic_ms)),
             Input::ChangeMembers { shard, epoch, change } => {
                 self.tell(shard, |one| one.change_members(epoch, &change));
             }
@@ -188,10 +195,12 @@ impl NodeCore {
         let (shard, config) = (boot.shard, &self.config);
         let preferred = self.preferred_leaders.get(&shard).copied();
         let is_ineligible = self.is_ineligible;
+        let embargo_end_ms = self.embargo_end_ms.expect("replicas start in a step");
         self.shards.entry(shard).or_insert_with(|| {
             let mut replica = RaftReplica::new(boot, config);
             replica.prefer_leader(preferred);
             replica.set_ineligible(is_ineligible);
+            replica.inherit_embargo(embargo_end_ms);
             replica
         });
         self.dirty.insert(shard);
@@ -225,7 +234,7 @@ impl NodeCore {
         self.check_lag();
         for (&shard, replica) in &mut self.shards {
             for _ in 0..due.min(TICK_DEBT_MAX) {
-                if replica.tick(&self.lagging_nodes, &self.full_nodes) {
+                if replica.tick(now.monotonic_ms, &self.lagging_nodes, &self.full_nodes) {
                     self.dirty.insert(shard);
                 }
             }

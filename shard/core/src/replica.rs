@@ -15,6 +15,7 @@ mod fetches;
 mod intake;
 mod introductions;
 mod leader_suspicion;
+mod lease;
 mod members;
 mod offers;
 mod preference_rest;
@@ -46,6 +47,7 @@ use intake::{Pace, Proposal};
 pub use intake::{brings_data, message_checksum};
 use introductions::LeaderIntroductions;
 use leader_suspicion::LeaderSuspicion;
+use lease::LeaseState;
 use members::ConfDurability;
 use offers::Offers;
 use preference_rest::PreferenceRest;
@@ -102,6 +104,7 @@ pub(crate) struct RaftReplica {
     round: Option<ReadRound>,
     rounds_started: u64,
     confirmed: Vec<(u64, Vec<WaitingRead>)>,
+    lease: LeaseState,
     apply_sent: u64,
     applied: u64,
     ticks_leading: u32,
@@ -144,6 +147,7 @@ impl RaftReplica {
     /// `lagging_nodes`, and `full_nodes` take no entries.
     pub(crate) fn tick(
         &mut self,
+        now_ms: u64,
         lagging_nodes: &BTreeSet<NodeId>,
         full_nodes: &BTreeSet<NodeId>,
     ) -> bool {
@@ -154,7 +158,9 @@ impl RaftReplica {
         let mut stirred = self.tick_leading(lagging_nodes, full_nodes);
         stirred |= self.tick_leaderless();
         self.keep_from_campaigning();
+        self.hold_election_timer(now_ms);
         stirred |= self.raw.tick();
+        stirred |= self.resume_campaign(now_ms);
         self.keep_election_timeout();
         self.introductions.tick(self.config.election_ticks);
         self.doubt.tick(self.config.election_ticks);
@@ -197,6 +203,7 @@ impl RaftReplica {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote if self.is_mute() => {
                 return;
             }
+            _ if self.is_vote_embargoed(&decoded, now.monotonic_ms) => return,
             MessageType::MsgHeartbeatResponse => self.hear_of_damage(&decoded),
             MessageType::MsgSnapshot if decoded.request_snapshot != 0 => {
                 return self.repair_offered(decoded, effects);
@@ -206,6 +213,7 @@ impl RaftReplica {
         }
         let is_append = decoded.get_msg_type() == MessageType::MsgAppend;
         let reported = if is_append { decoded.commit } else { 0 };
+        self.restart_embargo(&decoded, now.monotonic_ms);
         // A rejected message (an unknown responder, a dropped proposal) changes nothing.
         let _ = self.raw.step(decoded);
         let raft = &self.raw.raft;

@@ -175,6 +175,7 @@ pub(super) fn shard_of(input: &Input) -> Option<ShardId> {
         Input::Message { message, .. } => Some(message.shard),
         &Input::Propose { shard, .. }
         | &Input::Read { shard, .. }
+        | &Input::AwaitApplied { shard, .. }
         | &Input::Persisted { shard, .. }
         | &Input::Applied { shard, .. }
         | &Input::Fetched { shard, .. }

@@ -235,6 +235,51 @@ fn a_read_waits_for_what_was_committed_before_it() {
 }
 
 #[test]
+fn lease_serves_a_steady_load_without_waiting_and_expires_in_a_pause() {
+    let (mut all, shard) = (ScriptedCluster::start(new_root()), ShardId(1));
+    all.commit(1, &create_vault(1));
+    // A transfer would end the lease.
+    let leader = all.nodes[1].handle.clone();
+    all.step_until("the preferred leader", |_| leader.leads(shard));
+    assert_eq!(leader.begin_lease_read(shard), None, "nobody has read yet");
+    leader.read(shard, u64::MAX, Box::new(drop));
+    all.step_until("a lease", |_| leader.begin_lease_read(shard).is_some());
+    // Two seconds.
+    for _ in 0..200 {
+        let read = leader.begin_lease_read(shard).expect("reads renew the lease");
+        assert!(read.is_applied && leader.confirm_lease_read(shard, read));
+        all.step();
+    }
+    let metrics = leader.metrics();
+    assert!(metrics.lease_reads == 200 && metrics.reads <= 11, "{metrics:?}");
+    let read = leader.begin_lease_read(shard).unwrap();
+    all.clock.monotonic_ms.fetch_add(crate::LEASE_MS, Ordering::SeqCst);
+    assert!(!leader.confirm_lease_read(shard, read), "the driver has not taken a step");
+}
+
+#[test]
+fn point_read_runs_again_if_the_vault_is_written_meanwhile() {
+    let mut all = ScriptedCluster::start(new_root());
+    all.commit(1, &create_vault(1));
+    let (reader, vault) = (all.leader(1).unwrap().reader.clone(), vault_of(1));
+    let writer = std::cell::Cell::new(Some(&mut all));
+    let seen = reader.point_read(vault, |view| {
+        let height = crate::query::stored_row(view, vault)?.height;
+        if let Some(all) = writer.take() {
+            all.commit(1, &write(1, 1, "a"));
+        }
+        Ok((height, crate::query::entity(view, vault, "a", None, 0)?.1.is_some()))
+    });
+    assert_eq!(seen, Ok((1, true)));
+    assert_eq!(reader.tip(vault).unwrap().height, 1);
+    // As destruction and the first step of an installation do.
+    let (key, value) = (vault_row_key(vault), None);
+    let row = crate::RowWrite { family: Family::Vaults, key, value };
+    all.leader(1).unwrap().store.write(&[row]).unwrap();
+    assert_eq!(reader.tip(vault), Err(crate::QueryError::UnknownVault));
+}
+
+#[test]
 fn every_node_reads_and_proves_what_was_written() {
     let mut all = ScriptedCluster::start(new_root());
     all.commit(1, &create_vault(1));

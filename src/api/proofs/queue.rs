@@ -26,9 +26,19 @@ pub(crate) struct ProvedState {
     pub(crate) signed: Arc<SignedCheckpoint>,
 }
 
+/// Which signed checkpoint of the tip a request accepts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Signature {
+    /// Also a cached one.
+    Recent,
+    /// Only one that is signed after the request arrived.
+    New,
+}
+
 /// A request that waits for a signature.
 pub(super) struct Waiter {
     pub(super) keys: Vec<StateKey>,
+    pub(super) signature: Signature,
     pub(super) answer: oneshot::Sender<ProvedState>,
 }
 
@@ -80,7 +90,7 @@ mod tests {
 
     fn waiter(keys: usize) -> Waiter {
         let keys = (0..keys).map(|number| StateKey::entity(&format!("k{number}"))).collect();
-        Waiter { keys, answer: oneshot::channel().0 }
+        Waiter { keys, signature: Signature::Recent, answer: oneshot::channel().0 }
     }
 
     #[test]

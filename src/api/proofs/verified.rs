@@ -18,7 +18,7 @@ use ledger_types::{StateKey, VaultRef};
 use tokio::sync::oneshot;
 use tonic::{Request, Response};
 
-use super::queue::{ProvedState, Queue, Waiter};
+use super::queue::{ProvedState, Queue, Signature, Waiter};
 use crate::api::service::Api;
 use crate::error::Failure;
 use crate::routing::{Call, Owner, query_failure};
@@ -88,7 +88,7 @@ impl Api {
         {
             return Ok(cached);
         }
-        let proved = self.prove_queued(call, owner, &[]).await?;
+        let proved = self.prove_queued(call, owner, &[], Signature::New).await?;
         if proved.tip.log_size < size_min {
             let (floor, tip) = (row.history_floor, proved.tip.height);
             return Err(Failure::HeightUnavailable { floor, tip });
@@ -149,11 +149,11 @@ impl Api {
             self.wait_for_size(call, owner, size_over(asked.height, asked.known_size)).await?;
         }
         if fresh == Consistency::Linearizable {
-            call.barrier(owner.shard).await?;
+            call.fresh_row(owner, fresh).await?;
         }
         let proved = match prove_under_cached(call, owner, &asked.keys)? {
             Some(proved) => proved,
-            None => self.prove_queued(call, owner, &asked.keys).await?,
+            None => self.prove_queued(call, owner, &asked.keys, Signature::Recent).await?,
         };
         let growth = call.consistency_proof(asked.vault, asked.known_size, proved.tip.log_size)?;
         package(proved, growth)
@@ -167,7 +167,7 @@ impl Api {
         fresh: Consistency,
     ) -> Result<v1::VerifiedGetResponse, Failure> {
         if fresh == Consistency::Linearizable {
-            call.barrier(owner.shard).await?;
+            call.fresh_row(owner, fresh).await?;
         }
         call.check_kept(owner, asked.height)?;
         let size_min = size_over(asked.height, asked.known_size);
@@ -194,10 +194,15 @@ impl Api {
         call: &Call,
         owner: Owner,
         keys: &[StateKey],
+        signature: Signature,
     ) -> Result<ProvedState, Failure> {
         let queue = self.queues.of(owner.vault);
-        let (sender, mut receiver) = oneshot::channel();
-        queue.waiting.lock().push(Waiter { keys: keys.to_vec(), answer: sender });
+        let enqueue = || {
+            let (answer, receiver) = oneshot::channel();
+            queue.waiting.lock().push(Waiter { keys: keys.to_vec(), signature, answer });
+            receiver
+        };
+        let mut receiver = enqueue();
         let remaining = call.deadline.check()?;
         let served = async {
             loop {
@@ -206,11 +211,7 @@ impl Api {
                     Ok(proved) => return Ok(proved),
                     Err(oneshot::error::TryRecvError::Empty) => {}
                     // The request that took this one into its batch gave up; queue it again.
-                    Err(oneshot::error::TryRecvError::Closed) => {
-                        let (sender, next) = oneshot::channel();
-                        receiver = next;
-                        queue.waiting.lock().push(Waiter { keys: keys.to_vec(), answer: sender });
-                    }
+                    Err(oneshot::error::TryRecvError::Closed) => receiver = enqueue(),
                 }
                 self.serve_queue(call, owner, &queue).await?;
             }
@@ -218,20 +219,21 @@ impl Api {
         tokio::time::timeout(remaining, served).await.unwrap_or(Err(Failure::Deadline))
     }
 
-    /// One read barrier, one proof and one signature for the requests at the head of the queue.
+    /// One proof, and at most one read barrier and signature, for the requests at the head of the queue.
     async fn serve_queue(&self, call: &Call, owner: Owner, queue: &Queue) -> Result<(), Failure> {
         let waiters = queue.take();
         let keys: Vec<StateKey> =
             waiters.iter().flat_map(|waiter| waiter.keys.iter().cloned()).collect();
-        let mut attempts = SigningAttempts::default();
-        let (mut tip, signed) = loop {
-            match prove_and_sign(call, owner, &keys).await {
-                Err(failure) if attempts.go_on(&failure) => {}
-                outcome => break outcome?,
-            }
+        // The previous batch may have had this very tip signed while these requests waited.
+        let cached = match waiters.iter().all(|waiter| waiter.signature == Signature::Recent) {
+            true => prove_under_cached(call, owner, &keys)?,
+            false => None,
         };
-        let mut proved = std::mem::take(&mut tip.keys).into_iter();
-        let tip = Arc::new(tip);
+        let ProvedState { tip, keys, signed } = match cached {
+            Some(proved) => proved,
+            None => prove_under_new(call, owner, &keys).await?,
+        };
+        let mut proved = keys.into_iter();
         for waiter in waiters {
             let keys = proved.by_ref().take(waiter.keys.len()).collect();
             // A client that has disconnected needs no answer.
@@ -298,6 +300,23 @@ fn prove_under_cached(
     }
     let keys = std::mem::take(&mut tip.keys);
     Ok(Some(ProvedState { tip: Arc::new(tip), keys, signed }))
+}
+
+/// Proves under a new checkpoint, with further attempts if the tip moves on before it is cosigned.
+async fn prove_under_new(
+    call: &Call,
+    owner: Owner,
+    keys: &[StateKey],
+) -> Result<ProvedState, Failure> {
+    let mut attempts = SigningAttempts::default();
+    let (mut tip, signed) = loop {
+        match prove_and_sign(call, owner, keys).await {
+            Err(failure) if attempts.go_on(&failure) => {}
+            outcome => break outcome?,
+        }
+    };
+    let keys = std::mem::take(&mut tip.keys);
+    Ok(ProvedState { tip: Arc::new(tip), keys, signed })
 }
 
 /// Proves the keys in the newest state after a read barrier, and has that state signed.

@@ -104,7 +104,7 @@ impl Api {
         asked: &VerifiedListQuery,
     ) -> Result<v1::VerifiedListResponse, Failure> {
         if asked.consistency == Consistency::Linearizable {
-            call.barrier(owner.shard).await?;
+            call.fresh_row(owner, Consistency::Linearizable).await?;
         }
         let mut size_min = asked.size_min();
         match asked.at_height {

@@ -144,12 +144,16 @@ impl RaftReplica {
     }
 
     /// Starts an election if no leader is known, once per start: a request needs this shard, which may be hibernated on
-    /// every node. Others that have a leader refuse in the pre-vote.
-    pub(crate) fn campaign(&mut self) {
+    /// every node. Others that have a leader refuse in the pre-vote. Waits for the end of the vote embargo.
+    pub(crate) fn campaign(&mut self, now_ms: u64) {
         let knows_leader = self.raw.raft.leader_id != raft::INVALID_ID;
         // raft itself would let a learner campaign, and at once elect a replica that knows of no voters.
         let may_lead = self.raw.raft.promotable() && !self.stands_still() && !self.is_mute();
         if may_lead && !self.has_campaigned && !knows_leader {
+            if self.is_campaign_embargoed(now_ms) {
+                self.lease.is_campaign_deferred = true;
+                return;
+            }
             self.has_campaigned = true;
             // Refused while a membership change is committed but not applied; then the election timeout starts it.
             let _ = self.raw.campaign();
@@ -163,6 +167,9 @@ impl RaftReplica {
         let is_leader = self.raw.raft.state == StateRole::Leader;
         if is_leader && to != self.replica_id && !self.is_sick(to.0) {
             self.raw.transfer_leader(to.0);
+            if self.raw.raft.lead_transferee.is_some() {
+                self.lease.begin_transfer(self.raw.raft.term);
+            }
             self.keep_election_timeout();
         }
     }
@@ -282,7 +289,7 @@ mod tests {
         let mut effects = Effects::default();
         for _ in 0..2 * learner.config.election_ticks {
             assert!(effects.changed.is_empty(), "a voter may still be waiting for this leader");
-            if learner.tick(&BTreeSet::new(), &BTreeSet::new()) {
+            if learner.tick(0, &BTreeSet::new(), &BTreeSet::new()) {
                 learner.collect(Now::default(), &mut effects);
             }
         }

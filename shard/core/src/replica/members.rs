@@ -222,6 +222,7 @@ impl RaftReplica {
                 continue;
             }
             let conf = conf.unwrap_or_else(|| self.raw.raft.prs().conf().to_conf_state());
+            self.lease.revoke();
             self.members_epoch = self.members_epoch.max(epoch);
             let conf_state = from_raft_conf_state(&conf, self.members_epoch);
             let mut table = std::mem::take(&mut self.table);

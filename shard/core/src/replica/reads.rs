@@ -57,6 +57,7 @@ impl RaftReplica {
         let mut context = self.config.seed.to_be_bytes().to_vec();
         context.extend_from_slice(&self.replica_id.0.to_be_bytes());
         context.extend_from_slice(&self.rounds_started.to_be_bytes());
+        self.request_lease(now.monotonic_ms);
         self.raw.read_index(context.clone());
         let ticks_left = u32::try_from(self.config.election_ticks).expect("a small number");
         self.round = Some(ReadRound { context, reads: kept, ticks_left });
@@ -67,7 +68,14 @@ impl RaftReplica {
         if self.round.as_ref().is_some_and(|round| round.context == state.request_ctx) {
             let round = self.round.take().expect("just seen");
             self.confirmed.push((state.index, round.reads));
+            self.lease.confirm();
         }
+    }
+
+    /// Queues a read that got its index from a lease, and so needs no round.
+    pub(crate) fn await_applied(&mut self, token: Token, index: u64) {
+        // Deadlines only keep reads out of rounds.
+        self.confirmed.push((index, vec![WaitingRead { token, deadline_ms: u64::MAX }]));
     }
 
     /// Refuses every waiting read: the state here does not follow the log.

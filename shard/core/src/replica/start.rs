@@ -13,6 +13,7 @@ use super::election::split_mix;
 use super::intake::Pace;
 use super::introductions::LeaderIntroductions;
 use super::leader_suspicion::LeaderSuspicion;
+use super::lease::LeaseState;
 use super::members::ConfDurability;
 use super::preference_rest::PreferenceRest;
 use super::storage::{LogCache, LogStorage, to_raft_conf_state};
@@ -112,6 +113,7 @@ impl RaftReplica {
             round: None,
             rounds_started: 0,
             confirmed: Vec::new(),
+            lease: LeaseState::default(),
             apply_sent: boot.applied,
             applied: boot.applied,
             ticks_leading: 0,

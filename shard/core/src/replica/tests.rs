@@ -157,7 +157,7 @@ fn campaign(learner: bool) -> (Role, usize) {
     }
     let mut replica = RaftReplica::new(boot, &CoreConfig::default());
     let mut effects = Effects::default();
-    replica.campaign();
+    replica.campaign(0);
     replica.collect(Now::default(), &mut effects);
     (replica.status().role, effects.messages.len() + effects.persist.len())
 }
@@ -254,7 +254,7 @@ fn take(replica: &mut RaftReplica, kind: MessageType, index: u64) {
 #[test]
 fn an_acknowledgement_of_more_than_the_leader_has_counts_for_nothing() {
     let mut replica = replica();
-    replica.campaign();
+    replica.campaign(0);
     take(&mut replica, MessageType::MsgRequestPreVoteResponse, 0);
     take(&mut replica, MessageType::MsgRequestVoteResponse, 0);
     let leads = replica.status();
@@ -281,7 +281,7 @@ fn a_replica_that_lost_entries_votes_for_nobody_before_it_has_one_of_a_later_ter
     let mut replica = replica();
     replica.forgot(6);
     assert_eq!(vote(&mut replica, 8), 0);
-    replica.campaign();
+    replica.campaign(0);
     replica.collect(Now::default(), &mut Effects::default());
     assert_eq!(replica.status().role, Role::Follower, "nor for itself");
     // An entry of the term in which it lost entries is not enough, one of a later term is.

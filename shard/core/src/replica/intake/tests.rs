@@ -112,7 +112,7 @@ fn an_unknown_peer_that_leads_on_is_believed_when_no_member_names_a_leader() {
             report(&mut replica, 9, MessageType::MsgHeartbeat, |_| {});
         }
         word(&mut replica, [&[0, 2][..], &[0; 16]].concat());
-        replica.tick(&Default::default(), &Default::default());
+        replica.tick(0, &Default::default(), &Default::default());
         ticks += 1;
         assert!(ticks < 100, "it is kept away for good");
     }
@@ -201,12 +201,14 @@ fn a_change_of_members_that_does_not_fit_changes_nothing() {
 #[test]
 fn a_leader_whose_entries_cannot_be_taken_is_not_followed_for_ever() {
     let mut replica = replica();
+    // Messages arrive at time 0, so the vote embargo plays no part.
+    let now_ms = crate::lease::VOTE_EMBARGO_MS;
     let poison = with_entries(vec![Entry { data: b"\xff poison".to_vec(), ..entry() }]);
     let mut roles = Vec::new();
     for _ in 0..200 {
         report(&mut replica, 2, MessageType::MsgHeartbeat, |_| {});
         report(&mut replica, 2, MessageType::MsgAppend, &poison);
-        replica.tick(&Default::default(), &Default::default());
+        replica.tick(now_ms, &Default::default(), &Default::default());
         let role = replica.status().role;
         if roles.last() != Some(&role) {
             roles.push(role);
@@ -219,7 +221,7 @@ fn a_leader_whose_entries_cannot_be_taken_is_not_followed_for_ever() {
         report(&mut replica, 2, MessageType::MsgHeartbeat, |_| {});
         report(&mut replica, 2, MessageType::MsgAppend, &poison);
         report(&mut replica, 2, MessageType::MsgAppend, with_entries(vec![entry()]));
-        replica.tick(&Default::default(), &Default::default());
+        replica.tick(now_ms, &Default::default(), &Default::default());
     }
     assert_eq!((replica.status().role, replica.status().last_index), (Role::Follower, 6));
 }
