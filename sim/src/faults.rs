@@ -142,8 +142,9 @@ impl World {
                 is_wrong
             }
             Fault::Drift => {
-                let now = self.now;
-                self.nodes[place].clock.set_drift(now, (pick % 400_000) as i64 - 200_000);
+                let (now, widest) = (self.now, self.swarm.fault_drift_ppm());
+                let drift_ppm = (pick % (2 * widest)) as i64 - widest as i64;
+                self.nodes[place].clock.set_drift(now, drift_ppm);
                 true
             }
             Fault::Learner | Fault::Transfer | Fault::Campaign => self.order(trouble, place),

@@ -351,7 +351,7 @@ impl World {
     /// Proposes a command on this node, whether it leads the shard or not.
     fn propose_at(&mut self, place: usize, shard: ShardId, command: Vec<u8>) {
         self.hand_overs.commands.insert((shard, command.clone()));
-        let token = self.clients.token(place, Waiter::HandOver);
+        let token = self.clients.token(place, Waiter::Nobody);
         let deadline_ms = self.nodes[place].clock.now(self.now).monotonic_ms + DEADLINE_MS;
         self.give(place, Input::Propose { shard, token, command, deadline_ms });
     }

@@ -74,6 +74,7 @@ impl World {
                 return;
             }
             let now = process.agreed(own);
+            process.leases.step_ms = now.monotonic_ms;
             let mut effects = Effects::default();
             process.core.step(&mut process.inbox, now, &mut effects);
             self.counts.turns += 1;
@@ -86,6 +87,7 @@ impl World {
     }
 
     fn execute(&mut self, place: usize, effects: &mut Effects) {
+        self.publish_leases(place, &effects.leases);
         for message in effects.messages.drain(..) {
             let outcome = self.checker.sent(&message.message);
             self.require(outcome);

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use ledger_shard_core::command::CommandKind;
-use ledger_shard_core::effects::{RaftMessage, ReplicaStatus};
+use ledger_shard_core::effects::{RaftMessage, ReplicaStatus, Role};
 use ledger_shard_core::entry::{Command, EntryBuilder, EntryKind, entry_checksum};
 use ledger_shard_core::message_checksum;
 use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
@@ -134,7 +134,10 @@ impl World {
             return self.hear_lie(place, (liar.node, other.replica_id), &status, lie);
         }
         let (term, last) = (status.term, status.last_index);
-        let leads = status.leader == Some(liar.node);
+        // A leader may decide on a transfer, even if the receiver has not heard from it lately.
+        let own = self.places.get(&liar.node).and_then(|&at| self.nodes[at].seen(status.shard));
+        let leads =
+            status.leader == Some(liar.node) || own.is_some_and(|seen| seen.role == Role::Leader);
         let lie = match trouble.pick / 2 % 6 {
             0 => append(&status, term, b"\xff poison"),
             1 => append(&status, term + 1, b"\xff poison"),

@@ -21,6 +21,7 @@ mod host;
 mod hostile;
 mod installation;
 mod invariants;
+mod leases;
 mod members;
 mod network;
 mod node;

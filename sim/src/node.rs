@@ -19,6 +19,7 @@ use crate::clock::{Clock, Micros};
 use crate::clock_guard::ClockGuard;
 use crate::disk::Disk;
 use crate::installation::Installation;
+use crate::leases::Leases;
 use crate::readiness::Watch;
 use crate::snapshots::{SnapshotCopy, Transfer};
 
@@ -64,6 +65,7 @@ pub(crate) struct Process {
     pub(crate) guard: ClockGuard,
     /// The damaged replicas that it knows of; true for those whose state machine gets no more entries.
     pub(crate) damaged: BTreeMap<ShardId, bool>,
+    pub(crate) leases: Leases,
     pub(crate) inbox: Vec<Input>,
     pub(crate) is_step_due: bool,
     pub(crate) log: LogStage,
@@ -151,6 +153,7 @@ impl Process {
             clocks: ClusterClock::new(MEMBERS_UNKNOWN),
             guard: ClockGuard::default(),
             damaged: BTreeMap::new(),
+            leases: Leases::default(),
             inbox: Vec::new(),
             is_step_due: false,
             log: LogStage::default(),

@@ -206,6 +206,9 @@ impl World {
             process.inbox.push(Input::Applied { shard: one.shard, index });
             self.counts.entries_applied += one.entries.len() as u64;
         }
+        for one in committed {
+            self.note_applied(one.shard, one.entries.last().map_or(0, |entry| entry.index));
+        }
         self.counts.blocks += blocks.len() as u64;
         self.compare_checkpoints(place, &checkpoints);
         self.answer(place, replies, waiting);

@@ -5,6 +5,7 @@
 use clap::ValueEnum as _;
 use ledger_shard_core::CoreConfig;
 use ledger_shard_core::apply::ApplyConfig;
+use ledger_shard_core::lease::LEASE_MS;
 use ledger_types::ShardId;
 
 use crate::chance::{Chance, Purpose};
@@ -54,6 +55,8 @@ pub(crate) struct Swarm {
     pub(crate) wall_jump_ms: u64,
     /// Shards hibernate after a start until a request or message names them.
     pub(crate) sleeps: bool,
+    /// Leaders hold their leases all the time, as under a steady read load.
+    pub(crate) keeps_leases: bool,
 }
 
 /// Timing and reliability of the network.
@@ -102,6 +105,7 @@ impl Swarm {
             writes_expire: false,
             wall_jump_ms: 0,
             sleeps: false,
+            keeps_leases: false,
         };
         // Drawn last, so that saved seeds and replays do not change.
         swarm.apply.history_blocks = [None, None, Some(0), Some(8), Some(100)][chance.place(5)];
@@ -116,7 +120,24 @@ impl Swarm {
             swarm.snapshot_us = 5_000_000;
         }
         swarm.weights.extend(later.iter().map(|fault| weight(chance, fault)));
+        match chance.below(5) {
+            0 => swarm.core.lease_ms = 0,
+            1 | 2 => {}
+            _ => swarm.keeps_leases = true,
+        }
         swarm
+    }
+
+    /// Makes leases matter: leaders always hold one, and raft's election timeout is shorter than that.
+    pub(crate) fn stress_leases(&mut self) {
+        (self.core.lease_ms, self.keeps_leases) = (LEASE_MS, true);
+        (self.core.tick_ms, self.core.election_ticks) = (20, 10);
+    }
+
+    /// The largest drift that a fault gives a monotonic clock, in parts per million. With leases, the slowest clock runs
+    /// at 82 % of the fastest, just within their bound.
+    pub(crate) fn fault_drift_ppm(&self) -> u64 {
+        if self.core.lease_ms > 0 { 100_000 } else { 200_000 }
     }
 }
 

@@ -79,8 +79,8 @@ pub(crate) enum Waiter {
     Setup {
         step: usize,
     },
-    /// A step of a hand-over, which looks at the replicas instead.
-    HandOver,
+    /// A lease renewal, or a step of a hand-over, which looks at the replicas instead.
+    Nobody,
 }
 
 pub(crate) struct Clients {
@@ -327,12 +327,16 @@ impl World {
         let command = if is_read { Some(Vec::new()) } else { self.encode(place, id) };
         let Some(command) = command else { return self.again(id, None) };
         let token = self.clients.token(place, Waiter::Request { request: id, attempt });
-        let deadline_ms = self.nodes[place].clock.now(self.now).monotonic_ms + DEADLINE_MS;
-        let input = match is_read {
-            true => Input::Read { shard, token, deadline_ms },
-            false => Input::Propose { shard, token, command, deadline_ms },
-        };
-        self.give(place, input);
+        if is_read {
+            return self.begin_read(place, shard, token);
+        }
+        let deadline_ms = self.deadline_ms(place);
+        self.give(place, Input::Propose { shard, token, command, deadline_ms });
+    }
+
+    /// The deadline of a request that reaches a node now.
+    pub(crate) fn deadline_ms(&self, place: usize) -> u64 {
+        self.nodes[place].clock.now(self.now).monotonic_ms + DEADLINE_MS
     }
 
     /// The command of a request. `None` for a checkpoint of a vault that the node cannot read, and so not sign.
@@ -453,7 +457,7 @@ impl World {
                 self.setup[step].is_asked = false;
                 None
             }
-            Some(Waiter::HandOver) => None,
+            Some(Waiter::Nobody) => None,
             None => {
                 self.fail("answers", format!("{token:?} was answered twice"));
                 None
@@ -528,6 +532,9 @@ impl World {
     /// The core answered a read.
     pub(crate) fn read_answered(&mut self, place: usize, answer: ReadAnswer) {
         match answer.result {
+            Ok(_) if !self.confirm_read(place, answer.token) => {
+                self.refused(answer.token, Refusal::NotLeader(None));
+            }
             Ok(_) => {
                 if let Some(id) = self.waiting(answer.token) {
                     self.read_here(place, id);

@@ -72,9 +72,28 @@ pub enum Sabotage {
     WrongSnapshotRow,
     /// A vault gets its next owner when one node has confirmed the release. Only in runs in which vaults move.
     EarlyDecision,
+    /// Replicas have no vote embargo, only raft's own, which counts ticks.
+    NoVoteEmbargo,
+    /// Leases last far longer than the vote embargo.
+    LeaseTooLong,
+    /// A lease read does not wait for the commit index.
+    LeaseIgnoresCommit,
+    /// A lease is checked against the time of the last step, which stands still while the node is paused.
+    LeaseClockStops,
+    /// A lease stays until it expires, even after a leadership transfer or a change of role.
+    LeaseNotWithdrawn,
 }
 
 impl Sabotage {
+    /// True if it breaks a safety rule of leader leases.
+    pub fn breaks_leases(self) -> bool {
+        use Sabotage::*;
+        matches!(
+            self,
+            NoVoteEmbargo | LeaseTooLong | LeaseIgnoresCommit | LeaseClockStops | LeaseNotWithdrawn
+        )
+    }
+
     /// The name on the command line.
     pub fn name(self) -> String {
         self.to_possible_value().expect("none is hidden").get_name().to_owned()
@@ -146,6 +165,8 @@ pub(crate) struct World {
     pub(crate) setup: Vec<Step>,
     pub(crate) hand_overs: HandOvers,
     pub(crate) checker: Checker,
+    /// The highest index of each shard that any replica has applied.
+    pub(crate) applied_max: BTreeMap<ShardId, u64>,
     pub(crate) phase: Phase,
     source: Source,
     actions: Vec<Action>,
@@ -162,6 +183,14 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(options: Options, given: Option<Vec<Action>>) -> World {
         let mut swarm = Swarm::draw(options.seed);
+        if options.sabotage.is_some_and(Sabotage::breaks_leases) {
+            swarm.stress_leases();
+        }
+        match options.sabotage {
+            Some(Sabotage::NoVoteEmbargo) => swarm.core.vote_embargo_ms = 0,
+            Some(Sabotage::LeaseTooLong) => swarm.core.lease_ms *= 4,
+            _ => {}
+        }
         let seed = options.seed;
         let hand_overs = HandOvers::new(seed, options.hands_over, &mut swarm);
         let source = match given {
@@ -188,6 +217,7 @@ impl World {
             setup: setup::steps(&swarm, options.hands_over),
             hand_overs,
             checker: Checker::new(options.is_blind),
+            applied_max: BTreeMap::new(),
             phase: Phase::Setup,
             source,
             actions: Vec::new(),
@@ -343,6 +373,7 @@ impl World {
         self.drive_scrubs();
         self.name_members();
         self.guard_clocks();
+        self.keep_leases();
         self.check_replicas();
         self.check_members_stored();
         self.check_readiness();

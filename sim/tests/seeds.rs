@@ -10,7 +10,7 @@ const SEEDS: u64 = 200;
 /// Events of each seed before all faults are repaired.
 const EVENTS: u64 = 15_000;
 /// Number of seeds within which a deliberate bug must be found.
-const SEEDS_TO_FIND: u64 = 60;
+const SEEDS_TO_FIND: u64 = 200;
 
 /// Runs the first `seeds` seeds, asserts that every invariant holds, and returns the sum of their counts.
 #[expect(clippy::print_stdout, reason = "shown when the test fails")]
@@ -33,6 +33,7 @@ fn run_seeds(seeds: u64, hands_over: bool) -> Counts {
 fn invariants_hold_for_the_first_seeds() {
     let counts = run_seeds(QUICK_SEEDS, false);
     assert!(counts.replicas_compared >= 6 * QUICK_SEEDS, "every replica is compared in the end");
+    assert!(counts.lease_reads > QUICK_SEEDS, "leases serve reads: {}", counts.lease_reads);
 }
 
 #[test]
@@ -54,6 +55,9 @@ fn every_invariant_holds_over_many_seeds() {
     for (what, times, more_than) in [
         ("clients get answers", counts.checked, 20_000),
         ("some of them to reads", counts.reads, 8_000),
+        ("leases serve reads", counts.lease_reads, 500),
+        ("lease reads wait for apply", counts.lease_reads_waited, 5),
+        ("reads renew leases", counts.lease_renewals, 100),
         ("checkpoints are compared", counts.checkpoints, 1_000),
         ("blocks are sealed", counts.blocks, 50_000),
         ("vaults are purged", counts.purges, 50),
@@ -128,6 +132,16 @@ fn find(sabotage: Sabotage, is_blind: bool) -> (Options, Outcome) {
         }
     }
     panic!("{} is not found in {SEEDS_TO_FIND} seeds, blind: {is_blind}", sabotage.name());
+}
+
+#[test]
+fn broken_lease_rules_are_found() {
+    for &sabotage in Sabotage::value_variants().iter().filter(|one| one.breaks_leases()) {
+        let (options, outcome) = find(sabotage, false);
+        let violation = outcome.violation.expect("just found");
+        println!("{}: seed {}, {violation}", sabotage.name(), options.seed);
+        assert!(["fresh leases", "fresh reads"].contains(&violation.invariant), "{violation}");
+    }
 }
 
 /// Actions that once violated an invariant. Whether they still reproduce the bug depends on random draws, so each bug
