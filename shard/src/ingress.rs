@@ -186,6 +186,11 @@ pub(crate) enum Event {
         claim: Claim,
         proposal: Proposal,
     },
+    AwaitApplied {
+        shard: ShardId,
+        index: u64,
+        waiting: ReadWaiter,
+    },
     Read {
         shard: ShardId,
         deadline_ms: u64,
