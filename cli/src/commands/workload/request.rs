@@ -179,9 +179,13 @@ impl Marks<'_> {
     }
 
     fn find(self, bytes: &[u8]) -> Vec<(usize, Draw)> {
+        // Most placeholders follow the previous one. Searching from the start took seconds for large batches.
+        let mut previous = 0;
         let slot = |(mark, draw): (Vec<u8>, Draw)| {
-            let at = bytes.windows(mark.len()).position(|window| window == mark);
-            (at.expect("every placeholder is in the encoded request"), draw)
+            let mut places = (previous..bytes.len()).chain(0..previous);
+            let at = places.find(|&at| bytes[at..].starts_with(&mark));
+            previous = at.expect("every placeholder is in the encoded request");
+            (previous, draw)
         };
         self.wanted.into_iter().map(slot).collect()
     }
