@@ -63,10 +63,8 @@ impl StateTree {
             let bytes = self.encode_page(page_root, &mut scratch);
             let id = self.pages[self.branches[page_root].page].id;
             emit(PageWrite::Put { id, height, bytes });
-            if self.leaf_count > self.pack_above_leaves {
-                for bucket in scratch.listed.iter().filter(|one| one.page == NO_PAGE) {
-                    self.pack(bucket.place, &mut scratch.packed);
-                }
+            for bucket in scratch.listed.iter().filter(|one| one.page == NO_PAGE) {
+                self.pack(bucket.place, &mut scratch.packed);
             }
         }
         for (id, height) in self.dead_pages.drain(..) {

@@ -149,7 +149,7 @@ pub struct StateTree {
     path: Vec<Step>,
     /// Bytes of the keys of leaves, and of the prefixes and packed leaves of buckets.
     key_bytes: usize,
-    /// With more leaves than this, a flush packs the buckets of the pages that it writes.
+    /// With more leaves than this, changed buckets are packed.
     pack_above_leaves: u64,
 }
 
@@ -405,7 +405,7 @@ impl StateTree {
         let Node::Branch(root) = self.root.view() else {
             unreachable!("only a branch's hash waits");
         };
-        let mut stack = vec![root];
+        let (mut stack, mut buffer) = (vec![root], Vec::new());
         while let Some(&index) = stack.last() {
             let branch = &self.branches[index];
             if branch.stale == 0 {
@@ -424,6 +424,10 @@ impl StateTree {
             let child_hash = self.branch_hash(child_index);
             self.branches.set_hash(index, side, child_hash);
             self.branches[index].stale &= !(1 << side);
+            // Now, while the bucket is in the CPU caches.
+            if self.branches[index].leaf_count > BUCKET_LEAVES {
+                self.pack(Step { branch: index, side }, &mut buffer);
+            }
         }
         self.root_hash = self.branch_hash(root);
         self.root_stale = false;
@@ -478,10 +482,11 @@ impl StateTree {
         self.path.last().map_or(0, |step| self.branches[step.branch].bit + 1)
     }
 
-    /// Prefetches the keys of the leaves among these nodes, all at once, before they are needed one by one.
+    /// Prefetches the keys of the leaves and packed buckets among these nodes, all at once, before they are needed one by one.
     fn fetch_keys(&self, nodes: impl Iterator<Item = NodeId>) {
         let bytes = nodes.map(|node| match node.view() {
             Node::Leaf(index) => self.leaves[index].last().copied().unwrap_or(0),
+            Node::Bucket(index) => self.buckets[index].packed.first().copied().unwrap_or(0),
             _ => 0,
         });
         std::hint::black_box(bytes.fold(0, u8::wrapping_add));

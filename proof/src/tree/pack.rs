@@ -2,13 +2,13 @@
 //!
 //! A loaded leaf takes about 170 bytes with its branch. A packed one keeps only its hash and its front-coded key, about
 //! 45 bytes, so a cache holds three times as many keys. Unpacking rehashes the bucket's branches and reads no rows.
-//! Buckets are packed when their page is flushed, which bounds the unpacked part by the keys changed since then.
+//! A changed bucket is packed as soon as its hash is computed, and its loaded neighbors when their page is flushed.
 //!
 //! Each leaf is `hash 32 ‖ bytes shared with the previous key u16 ‖ rest of the key (u16 length)`.
 
 use super::load::BucketLeaf;
 use super::nodes::{Bucket, Node, NodeId};
-use super::{StateTree, Step, bits};
+use super::{BUCKET_LEAVES, StateTree, Step, bits};
 use crate::encoding::{DecodeError, Reader, Writer};
 use crate::read_fault::ReadFault;
 
@@ -16,12 +16,18 @@ use crate::read_fault::ReadFault;
 pub(super) const PACK_ABOVE_LEAVES: u64 = 65_536;
 
 impl StateTree {
-    /// Packs the subtree at `place`, which must have the size of a bucket, no stale hash and no page. Does nothing
-    /// unless it is a branch with all its leaves loaded.
+    /// Packs the subtree at `place`, which must have no stale hash. Does nothing unless the tree is large and the subtree
+    /// is a branch of the size of a bucket, with all its leaves loaded.
     pub(super) fn pack(&mut self, place: Step, buffer: &mut Vec<u8>) {
+        if self.leaf_count <= self.pack_above_leaves {
+            return;
+        }
         let parent = &self.branches[place.branch];
         let (root, prefix_bits) = (parent.children[place.side], parent.bit + 1);
         let Node::Branch(index) = root.view() else { return };
+        if self.branches[index].leaf_count > BUCKET_LEAVES {
+            return;
+        }
         let leaf_count = self.branches[index].leaf_count as u16;
         buffer.clear();
         if !self.write_leaves(place, &mut &[][..], buffer) {
@@ -63,7 +69,7 @@ pub(super) fn unpack(packed: &[u8]) -> Result<Vec<BucketLeaf>, ReadFault> {
 
 fn read_leaves(packed: &[u8]) -> Result<Vec<BucketLeaf>, DecodeError> {
     let field = "packed key";
-    let mut leaves: Vec<BucketLeaf> = Vec::with_capacity(super::BUCKET_LEAVES as usize);
+    let mut leaves: Vec<BucketLeaf> = Vec::with_capacity(BUCKET_LEAVES as usize);
     let mut reader = Reader::new(packed);
     while reader.remaining() > 0 {
         let hash = reader.digest("packed hash")?;

@@ -275,9 +275,9 @@ fn packed_tree_needs_less_than_half_the_memory_and_reads_no_rows() {
     let all =
         |version| (0..KEYS).map(move |number| (key(number).into_bytes(), Some(record(version))));
     let mut replica = Replica::new();
-    replica.tree.pack_above_leaves = KEYS - 1;
     replica.block(all(1).collect());
     let loaded_bytes = replica.tree.memory_bytes();
+    replica.tree.pack_above_leaves = KEYS - 1;
     replica.flush();
     let packed_bytes = replica.tree.memory_bytes();
     assert!(2 * packed_bytes < loaded_bytes, "{packed_bytes} of {loaded_bytes} bytes");
