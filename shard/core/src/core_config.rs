@@ -6,7 +6,7 @@ use ledger_types::ShardId;
 
 use crate::entry::FEATURE_LEVEL;
 
-/// Settings of a node's shards. The same on every node of a cluster except the seed.
+/// Settings of a node's shards. The same on every node of a cluster except the seed and the boot counter.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
     /// Milliseconds between ticks.
@@ -20,6 +20,10 @@ pub struct CoreConfig {
     pub prompt_shard: Option<ShardId>,
     /// Ticks between attempts to transfer leadership to a shard's preferred voter.
     pub spread_ticks: u32,
+    /// Idle ticks after which a shard other than `_system` quiesces; `None` for never.
+    pub quiesce_ticks: Option<u32>,
+    /// Most quiesced replicas that are woken in one tick because a node has failed or returned.
+    pub wakes_per_tick: usize,
     /// Bytes of entries in one append message.
     pub max_message_bytes: u64,
     /// Unacknowledged append messages to one follower.
@@ -43,6 +47,8 @@ pub struct CoreConfig {
     pub known_level: u16,
     /// Different on every start of every node: seeds election timeouts and read contexts.
     pub seed: u64,
+    /// How often this node has started. Peers detect a restart by it.
+    pub boot_counter: u64,
 }
 
 impl Default for CoreConfig {
@@ -53,6 +59,8 @@ impl Default for CoreConfig {
             heartbeat_ticks: 2,
             prompt_shard: None,
             spread_ticks: 40,
+            quiesce_ticks: None,
+            wakes_per_tick: 64,
             max_message_bytes: 256 * 1024,
             max_inflight_messages: 64,
             max_uncommitted_bytes: 32 * 1024 * 1024,
@@ -64,6 +72,7 @@ impl Default for CoreConfig {
             feature_level: FEATURE_LEVEL,
             known_level: FEATURE_LEVEL,
             seed: 0,
+            boot_counter: 0,
         }
     }
 }

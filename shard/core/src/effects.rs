@@ -212,6 +212,8 @@ pub enum Input {
     GiveUpLead { shard: ShardId, attempt: usize },
     /// Start an election now if no leader is known: a request needs one.
     Campaign { shard: ShardId },
+    /// Wake the replica if it is quiesced: a request depends on its leader.
+    Wake { shard: ShardId },
     /// Execute one step of a membership change, if this node leads the shard and no change is in progress.
     ChangeMembers {
         shard: ShardId,
@@ -519,6 +521,8 @@ pub struct ReplicaStatus {
     pub snapshot: SnapshotPhase,
     /// It is on disk and was not used since the start: it neither votes nor ticks.
     pub is_hibernated: bool,
+    /// Its shard is idle: it keeps its role and its leader, but does not tick.
+    pub is_quiesced: bool,
     /// Its rows here are damaged, or it cannot apply its log. Its state will be rebuilt from another replica.
     pub is_damaged: bool,
 }
@@ -561,8 +565,10 @@ pub struct Effects {
     pub reopens: Vec<ShardId>,
     /// Replicas that ended for good in this step, as [`Input::Stop`] requested.
     pub stopped: Vec<StoppedReplica>,
-    /// Shards whose role, term, leader, members or snapshot changed.
+    /// Shards whose role, term, leader, members, snapshot or quiescence changed.
     pub changed: Vec<ReplicaStatus>,
     /// Rejected messages of other nodes, and why.
     pub refused: Vec<RefusedMessage>,
+    /// How many of the `messages` are Raft heartbeats.
+    pub heartbeats: u64,
 }

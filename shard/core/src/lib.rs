@@ -17,6 +17,7 @@ pub mod integrity;
 pub mod key_values;
 pub mod leadership_transfers;
 mod node_core;
+pub mod peers;
 pub mod query;
 pub mod quorum_contact;
 pub mod quorum_recovery;

@@ -2,6 +2,9 @@
 //!
 //! Owns the step and the order of work in it. Must never do I/O or read a clock; production and the simulator run the
 //! same step.
+//!
+//! Only awake replicas tick, so the cost of a step does not depend on the number of quiesced ones. A request or message
+//! wakes its replica at once. When a node fails or returns, the replicas that rely on it are woken a few per tick.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -13,7 +16,8 @@ use crate::effects::{
     Effects, Input, Now, RaftMessage, ReadAnswer, Refusal, ReplicaBoot, ReplicaStatus, Reply,
     StoppedReplica,
 };
-use crate::replica::RaftReplica;
+use crate::peers::{Peers, Ping};
+use crate::replica::{RaftReplica, WakePriority};
 
 /// Most ticks made up for after a stall. More would start elections that only the stall justifies, and end the time in
 /// which followers refuse to vote, which raft counts in ticks (trap 17).
@@ -22,16 +26,21 @@ const TICK_DEBT_MAX: u64 = 2;
 /// Ticks between checks whether this node is catching up: many between two attempts to transfer leadership to it.
 const LAG_CHECK_TICKS: u32 = 4;
 
+const AWAKE_RUNS: &str = "only running replicas are awake";
+
 /// All shards of one node.
 #[derive(Default)]
 pub struct NodeCore {
     config: CoreConfig,
     node: NodeId,
     shards: BTreeMap<ShardId, RaftReplica>,
+    /// The shards that are not quiesced.
+    awake: BTreeSet<ShardId>,
+    /// Quiesced shards that must be checked again.
+    wake_queue: BTreeSet<(WakePriority, ShardId)>,
     dirty: BTreeSet<ShardId>,
     last_tick_ms: Option<u64>,
-    /// Nodes whose last message said that they are catching up.
-    lagging_nodes: BTreeSet<NodeId>,
+    peers: Peers,
     /// Nodes that take no log entries.
     full_nodes: BTreeSet<NodeId>,
     is_catching_up: bool,
@@ -45,7 +54,7 @@ pub struct NodeCore {
 impl NodeCore {
     /// A node without shards; [`Input::Start`] adds them.
     pub fn new(config: CoreConfig, node: NodeId) -> NodeCore {
-        NodeCore { config, node, ..NodeCore::default() }
+        NodeCore { peers: Peers::new(&config), config, node, ..NodeCore::default() }
     }
 
     /// Processes all inputs and returns the resulting effects. Received messages are handled before time advances, so
@@ -54,13 +63,9 @@ impl NodeCore {
         for input in inputs.drain(..) {
             self.handle(input, now, effects);
         }
-        self.tick(now);
+        self.tick(now, effects);
         for shard in mem::take(&mut self.dirty) {
-            let Some(replica) = self.shards.get_mut(&shard) else { continue };
-            let has_ended = replica.collect(now, effects);
-            if has_ended {
-                self.shards.remove(&shard);
-            }
+            self.collect(shard, now, effects);
         }
         if self.is_catching_up || self.is_ineligible {
             for one in &mut effects.messages {
@@ -77,6 +82,11 @@ impl NodeCore {
     /// The status of every shard on this node.
     pub fn statuses(&self) -> Vec<ReplicaStatus> {
         self.shards.values().map(RaftReplica::status).collect()
+    }
+
+    /// The status of every shard that is not quiesced. That of the others changes only with [`Effects::changed`].
+    pub fn awake_statuses(&self) -> Vec<ReplicaStatus> {
+        self.awake.iter().map(|shard| self.shards[shard].status()).collect()
     }
 
     /// The status of one shard on this node.
@@ -107,10 +117,11 @@ impl NodeCore {
             Input::Unreachable(node) => self.unreachable(node),
             Input::TransferLeader { shard, to } => self.tell(shard, |one| one.transfer(to)),
             Input::GiveUpLead { shard, attempt } => {
-                let lagging_nodes = self.lagging_nodes.clone();
+                let lagging_nodes = self.peers.lagging().clone();
                 self.tell(shard, |one| one.give_up_lead(attempt, &lagging_nodes));
             }
             Input::Campaign { shard } => self.tell(shard, RaftReplica::campaign),
+            Input::Wake { shard } => self.tell(shard, RaftReplica::note_activity),
             Input::ChangeMembers { shard, epoch, change } => {
                 self.tell(shard, |one| one.change_members(epoch, &change));
             }
@@ -144,9 +155,28 @@ impl NodeCore {
         }
     }
 
+    /// Collects the effects of a replica, and records whether it has ended, quiesced or woken.
+    fn collect(&mut self, shard: ShardId, now: Now, effects: &mut Effects) {
+        let Some(replica) = self.shards.get_mut(&shard) else { return };
+        let has_ended = replica.collect(now, effects);
+        if has_ended {
+            self.shards.remove(&shard);
+            self.awake.remove(&shard);
+            self.peers.remove_dependent(shard);
+        } else if replica.update_quiescence(&self.peers, effects) {
+            if replica.is_quiesced() {
+                self.awake.remove(&shard);
+                replica.relied_on().for_each(|node| self.peers.add_dependent(node, shard));
+            } else {
+                self.awake.insert(shard);
+                self.peers.remove_dependent(shard);
+            }
+        }
+    }
+
     fn unreachable(&mut self, node: NodeId) {
-        for (&shard, replica) in &mut self.shards {
-            if replica.unreachable(node) {
+        for &shard in &self.awake {
+            if self.shards.get_mut(&shard).expect(AWAKE_RUNS).unreachable(node) {
                 self.dirty.insert(shard);
             }
         }
@@ -163,8 +193,9 @@ impl NodeCore {
     }
 
     fn set_ineligible(&mut self, is_ineligible: bool) {
-        self.is_ineligible = is_ineligible;
-        self.shards.values_mut().for_each(|replica| replica.set_ineligible(is_ineligible));
+        if mem::replace(&mut self.is_ineligible, is_ineligible) != is_ineligible {
+            self.shards.values_mut().for_each(|replica| replica.set_ineligible(is_ineligible));
+        }
     }
 
     fn set_feature_level(&mut self, level: u16) {
@@ -173,10 +204,19 @@ impl NodeCore {
     }
 
     fn prefer_leaders(&mut self, preferred: BTreeMap<ShardId, ReplicaId>) {
-        for (shard, replica) in &mut self.shards {
-            replica.prefer_leader(preferred.get(shard).copied());
+        if preferred == self.preferred_leaders {
+            return;
         }
-        self.preferred_leaders = preferred;
+        let before = mem::replace(&mut self.preferred_leaders, preferred);
+        let mut changed = Vec::new();
+        for (shard, replica) in &mut self.shards {
+            let preferred = self.preferred_leaders.get(shard);
+            if preferred != before.get(shard) {
+                replica.prefer_leader(preferred.copied());
+                changed.push(*shard);
+            }
+        }
+        self.queue_wakes(changed);
     }
 
     fn start(&mut self, boot: ReplicaBoot) {
@@ -185,15 +225,15 @@ impl NodeCore {
             .iter()
             .any(|replica| replica.replica_id == boot.replica_id && replica.node == self.node);
         assert!(here, "a replica is started only on the node that its table names");
-        let (shard, config) = (boot.shard, &self.config);
-        let preferred = self.preferred_leaders.get(&shard).copied();
-        let is_ineligible = self.is_ineligible;
-        self.shards.entry(shard).or_insert_with(|| {
-            let mut replica = RaftReplica::new(boot, config);
-            replica.prefer_leader(preferred);
-            replica.set_ineligible(is_ineligible);
-            replica
-        });
+        let shard = boot.shard;
+        if self.shards.contains_key(&shard) {
+            return;
+        }
+        let mut replica = RaftReplica::new(boot, &self.config);
+        replica.prefer_leader(self.preferred_leaders.get(&shard).copied());
+        replica.set_ineligible(self.is_ineligible);
+        self.shards.insert(shard, replica);
+        self.awake.insert(shard);
         self.dirty.insert(shard);
     }
 
@@ -203,18 +243,20 @@ impl NodeCore {
         message: &RaftMessage,
         effects: &mut Effects,
     ) {
-        let Some(replica) = self.visit(message.shard) else { return };
-        replica.step((from, now), message, effects);
+        if let Some(ping) = Ping::decode(message) {
+            return self.peers.heard_ping(from, ping, message.is_catching_up);
+        }
+        let Some(replica) = self.shards.get_mut(&message.shard) else { return };
+        self.dirty.insert(message.shard);
+        replica.resume_timers(&self.peers);
         // Only from members: leadership is transferred to nobody else, and unknown peers are unlimited in number.
         if replica.has_member_on(from) {
-            match message.is_catching_up {
-                true => self.lagging_nodes.insert(from),
-                false => self.lagging_nodes.remove(&from),
-            };
+            self.peers.heard_member(from, message.is_catching_up);
         }
+        replica.step((from, now), message, &self.peers, effects);
     }
 
-    fn tick(&mut self, now: Now) {
+    fn tick(&mut self, now: Now, effects: &mut Effects) {
         let last = *self.last_tick_ms.get_or_insert(now.monotonic_ms);
         let due = now.monotonic_ms.saturating_sub(last) / self.config.tick_ms;
         if due == 0 {
@@ -223,11 +265,40 @@ impl NodeCore {
         // Ticks beyond the maximum are dropped, not postponed.
         self.last_tick_ms = Some(last + due * self.config.tick_ms);
         self.check_lag();
-        for (&shard, replica) in &mut self.shards {
-            for _ in 0..due.min(TICK_DEBT_MAX) {
-                if replica.tick(&self.lagging_nodes, &self.full_nodes) {
+        for _ in 0..due.min(TICK_DEBT_MAX) {
+            let affected = self.peers.tick();
+            self.queue_wakes(affected);
+            for &shard in &self.awake {
+                let replica = self.shards.get_mut(&shard).expect(AWAKE_RUNS);
+                let has_effects = replica.tick(self.peers.lagging(), &self.full_nodes);
+                if replica.tick_quiescence(&self.peers) || has_effects {
                     self.dirty.insert(shard);
                 }
+            }
+        }
+        // One slice however many ticks were due, so that a node that falls behind wakes its shards more slowly.
+        self.wake_slice();
+        if self.config.quiesce_ticks.is_some() {
+            self.peers.send_pings(&self.config, &mut effects.messages);
+        }
+    }
+
+    /// Queues the quiesced ones among these shards for which something has changed.
+    fn queue_wakes(&mut self, shards: Vec<ShardId>) {
+        for shard in shards {
+            let quiesced = self.shards.get(&shard).filter(|replica| replica.is_quiesced());
+            let priority = quiesced.and_then(|replica| replica.wake_priority(&self.peers));
+            self.wake_queue.extend(priority.map(|priority| (priority, shard)));
+        }
+    }
+
+    /// Has the first queued shards checked at the end of the step. Those that have nothing to do stay quiesced.
+    fn wake_slice(&mut self) {
+        for _ in 0..self.config.wakes_per_tick {
+            let Some((_, shard)) = self.wake_queue.pop_first() else { return };
+            if let Some(replica) = self.shards.get_mut(&shard) {
+                replica.resume_timers(&self.peers);
+                self.dirty.insert(shard);
             }
         }
     }
@@ -237,13 +308,16 @@ impl NodeCore {
         self.ticks_since_lag_check += 1;
         if self.ticks_since_lag_check >= LAG_CHECK_TICKS {
             self.ticks_since_lag_check = 0;
-            self.is_catching_up = self.shards.values().any(RaftReplica::is_catching_up);
+            self.is_catching_up =
+                self.awake.iter().any(|shard| self.shards[shard].is_catching_up());
         }
     }
 
-    /// The shard's replica, if there is one; its effects are collected at the end of the step.
+    /// The shard's replica, if there is one. It is woken, and its effects are collected at the end of the step.
     fn visit(&mut self, shard: ShardId) -> Option<&mut RaftReplica> {
         let replica = self.shards.get_mut(&shard)?;
+        replica.resume_timers(&self.peers);
+        replica.note_activity();
         self.dirty.insert(shard);
         Some(replica)
     }

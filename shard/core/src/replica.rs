@@ -18,6 +18,7 @@ mod leader_suspicion;
 mod members;
 mod offers;
 mod preference_rest;
+mod quiescence;
 mod reads;
 mod snapshots;
 mod start;
@@ -38,6 +39,7 @@ use crate::effects::{
     RaftMessage, Refusal, Reply, Role, Token,
 };
 use crate::entry::{EntryKind, LogEntry};
+use crate::peers::Peers;
 use crate::refused_message::RefusedMessage;
 
 use closing::Closing;
@@ -49,6 +51,8 @@ use leader_suspicion::LeaderSuspicion;
 use members::ConfDurability;
 use offers::Offers;
 use preference_rest::PreferenceRest;
+use quiescence::Quiescence;
+pub(crate) use quiescence::WakePriority;
 use reads::{ReadRound, WaitingRead};
 use snapshots::IncomingSnapshot;
 use storage::{LogStorage, from_raft_entry, seal};
@@ -94,6 +98,7 @@ pub(crate) struct RaftReplica {
     /// This replica's node should not lead.
     is_ineligible: bool,
     preference_rest: PreferenceRest,
+    quiescence: Quiescence,
     queue: VecDeque<Proposal>,
     pending: VecDeque<PendingEntry>,
     handed_out: u64,
@@ -173,6 +178,7 @@ impl RaftReplica {
         &mut self,
         (from, now): (NodeId, Now),
         message: &RaftMessage,
+        peers: &Peers,
         effects: &mut Effects,
     ) {
         if self.stands_still() {
@@ -181,15 +187,18 @@ impl RaftReplica {
         if message.payload.first() == Some(&introductions::WORD) {
             return self.take_word(from, message, effects);
         }
-        let decoded = match self.admit((from, now), message) {
+        let mut decoded = match self.admit((from, now), message) {
             Ok(Some(decoded)) => decoded,
-            Ok(None) => return,
+            Ok(None) => return self.note_activity(),
             Err(fault) => {
+                // It may be from a leader that is not known here yet, which is accepted only once the old one is silent.
+                self.note_activity();
                 let shard = self.shard;
                 effects.refused.push(RefusedMessage { shard, from, fault });
                 return self.ask_members(effects);
             }
         };
+        self.observe_message(&mut decoded, message, peers);
         match decoded.get_msg_type() {
             // With a damaged state it would give the lead back at once, and a new leader that is to leave its shard would
             // ask again each time, before it has heard of the damage.
@@ -481,6 +490,10 @@ impl RaftReplica {
             let Some(node) = self.node_of(message.to) else { continue };
             if self.damage.is_some() {
                 self.ask_for_repair(&mut message);
+            }
+            if message.get_msg_type() == MessageType::MsgHeartbeat {
+                self.mark_heartbeat(&mut message);
+                effects.heartbeats += 1;
             }
             let lane = match message.get_msg_type() {
                 MessageType::MsgAppend

@@ -2,6 +2,8 @@
 //!
 //! Scripts in `testdata/node_core` are fixed scenarios; the simulator generates its own.
 
+mod quiescence;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::error::Error;
 use std::fmt::{self, Write as _};
@@ -105,6 +107,11 @@ struct Cluster {
     held: VecDeque<(u64, Input)>,
     hold: bool,
     log_entries_max: u64,
+    quiesce_ticks: Option<u32>,
+    /// Directed links that lose every message: sender and receiver.
+    cut_links: BTreeSet<(u64, u64)>,
+    /// Messages of shards other than `_system` that were sent.
+    shard_messages: u64,
     /// Nodes that cannot read the entries of their logs.
     unreadable_logs: BTreeSet<u64>,
     lives: u64,
@@ -133,9 +140,14 @@ fn command_bytes(text: &str) -> Vec<u8> {
 
 impl Cluster {
     fn new(nodes: u64, shards: u64, log_entries_max: u64) -> Cluster {
-        let mut cluster = Cluster { shards, now_ms: 1_000, log_entries_max, ..Cluster::default() };
+        Cluster::found(nodes, Cluster { shards, log_entries_max, ..Cluster::default() })
+    }
+
+    /// Starts the nodes of a cluster that has only its settings.
+    fn found(nodes: u64, mut cluster: Cluster) -> Cluster {
+        cluster.now_ms = 1_000;
         for id in 1..=nodes {
-            let durable = (0..shards).map(|shard| {
+            let durable = (0..cluster.shards).map(|shard| {
                 let first = ReplicaBoot::new_shard(ShardId(shard), ReplicaId(id), replicas(nodes));
                 (ShardId(shard), ShardDisk::new(&first))
             });
@@ -151,6 +163,8 @@ impl Cluster {
         let node = self.nodes.get_mut(&id).expect("known node");
         let config = CoreConfig {
             seed: self.boots,
+            boot_counter: self.boots,
+            quiesce_ticks: self.quiesce_ticks,
             cache_bytes_per_shard: 300,
             log_entries_max: self.log_entries_max,
             ..CoreConfig::default()
@@ -347,7 +361,9 @@ impl Cluster {
     fn deliver(&mut self) {
         while let Some((from, message)) = self.network.pop_front() {
             let to = message.node.0;
-            if !self.cut.contains(&from) && !self.cut.contains(&to) {
+            self.shard_messages += u64::from(message.message.shard != ShardId::SYSTEM);
+            let is_cut = self.cut.contains(&from) || self.cut.contains(&to);
+            if !is_cut && !self.cut_links.contains(&(from, to)) {
                 let from = NodeId(from);
                 self.step(to, vec![Input::Message { from, message: message.message }]);
             }

@@ -3,6 +3,7 @@
 //! Owns the random election timeouts, drawn from the seeded source. Must never use another source of randomness.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use ledger_types::{NodeId, ReplicaId};
 use raft::StateRole;
@@ -39,7 +40,7 @@ impl RaftReplica {
 
     /// The preferred leader: the one that was set, if it is a voter. Otherwise shards are spread over their voters by
     /// number.
-    fn preferred(&self) -> Option<u64> {
+    pub(super) fn preferred(&self) -> Option<u64> {
         let voters = self.voters();
         if let Some(ReplicaId(set)) = self.preferred_leader.filter(|one| voters.contains(&one.0)) {
             return Some(set);
@@ -230,6 +231,25 @@ impl RaftReplica {
 
     pub(super) fn draw_election_timeout(&mut self) {
         self.random = split_mix(self.random);
+        let timeouts = self.election_timeouts();
+        let drawn = usize::try_from(self.random % timeouts.len() as u64);
+        self.election_timeout = timeouts.start + drawn.expect("below a small number");
+    }
+
+    /// Gives one follower, chosen by the shard's number, the shortest timeout of its range and all others the longest.
+    /// Followers that are woken by the failure of their leader start their timers together, and random timeouts would split
+    /// the vote in one shard of five.
+    pub(super) fn stagger_election_timeout(&mut self) {
+        let mut followers = self.voters();
+        followers.retain(|id| *id != self.raw.raft.leader_id);
+        let is_first = successor(&followers, self.shard.0 as usize) == Some(self.replica_id.0);
+        let timeouts = self.election_timeouts();
+        self.election_timeout = if is_first { timeouts.start } else { timeouts.end - 1 };
+        self.keep_election_timeout();
+    }
+
+    /// The range of this replica's election timeouts, in ticks.
+    fn election_timeouts(&self) -> Range<usize> {
         let base = self.config.election_ticks;
         let preferred = self.preferred() == Some(self.replica_id.0);
         let last = (base * 7 / 10).max(3);
@@ -240,9 +260,7 @@ impl RaftReplica {
             (false, true) => (0, 2),
             (false, false) => (2, last),
         };
-        let span = (high - low) as u64;
-        let drawn = usize::try_from(self.random % span).expect("below a small number");
-        self.election_timeout = base + low + drawn;
+        base + low..base + high
     }
 }
 

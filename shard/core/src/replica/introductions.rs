@@ -5,6 +5,7 @@
 //!
 //! Both are sent as messages of the shard that are not Raft messages, whose encoding never begins with 0: builds that
 //! do not know them drop them. Question: `0x00 ‖ 0x01`. Answer: `0x00 ‖ 0x02 ‖ leader u64 ‖ node u64`, both 0 for none.
+//! The wake request of [quiescence](super::quiescence) is such a message too: `0x00 ‖ 0x03`.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +20,7 @@ use crate::refused_message::{MessageFault, RefusedMessage};
 pub(super) const WORD: u8 = 0;
 const QUESTION: &[u8] = &[WORD, 1];
 const ANSWER: &[u8] = &[WORD, 2];
+pub(super) const WAKE_REQUEST: &[u8] = &[WORD, 3];
 /// Shortest election timeouts without a member naming a leader, after which an unknown peer that led all that time is
 /// accepted.
 const ALONE_TIMEOUTS: usize = 6;
@@ -90,6 +92,11 @@ impl LeaderIntroductions {
         self.known.clear();
     }
 
+    /// True while an unknown leader waits to be accepted.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.waiting.is_some()
+    }
+
     pub(super) fn tick(&mut self, election_ticks: usize) {
         let Some(waiting) = &mut self.waiting else { return };
         waiting.ticks += 1;
@@ -124,7 +131,7 @@ impl RaftReplica {
         }
     }
 
-    /// Processes a question or an answer.
+    /// Processes a question, an answer or a wake request.
     pub(super) fn take_word(&mut self, from: NodeId, message: &RaftMessage, effects: &mut Effects) {
         if message.to != self.replica_id {
             return;
@@ -132,6 +139,8 @@ impl RaftReplica {
         let (word, numbers) = message.payload.split_at(message.payload.len().min(2));
         let fault = match self.table.get(&message.from.0) {
             Some(node) if *node != from => Some(MessageFault::Sender),
+            // A removed replica asks until it is destroyed.
+            None if word == WAKE_REQUEST => None,
             None => Some(MessageFault::UnknownPeer),
             Some(_) => match (word, numbers.as_chunks::<8>()) {
                 (QUESTION, ([], [])) => {
@@ -143,6 +152,10 @@ impl RaftReplica {
                 (ANSWER, ([leader, node], [])) => {
                     let node = NodeId(u64::from_be_bytes(*node));
                     self.introductions.answered((u64::from_be_bytes(*leader), node));
+                    None
+                }
+                (WAKE_REQUEST, ([], [])) => {
+                    self.wake_requested(message.from);
                     None
                 }
                 _ => Some(MessageFault::Malformed),
@@ -163,7 +176,7 @@ impl RaftReplica {
         }
     }
 
-    fn word(&self, (to, node): (ReplicaId, NodeId), payload: Vec<u8>) -> OutMessage {
+    pub(super) fn word(&self, (to, node): (ReplicaId, NodeId), payload: Vec<u8>) -> OutMessage {
         let (shard, from) = (self.shard, self.replica_id);
         let message = RaftMessage { shard, from, to, payload, ..RaftMessage::default() };
         OutMessage { node, lane: Lane::Control, message }

@@ -23,6 +23,11 @@ impl LeaderSuspicion {
         self.since = None;
     }
 
+    /// True while ticks are counted.
+    pub(super) fn is_active(&self) -> bool {
+        self.since.is_some()
+    }
+
     pub(super) fn tick(&mut self, election_ticks: usize) {
         self.since = self.since.map(|(term, ticks)| (term, ticks + 1));
         // Long enough for its own election timeout to pass, and the others'.

@@ -28,6 +28,11 @@ impl PreferenceRest {
         self.ticks = self.ticks.saturating_add(1);
     }
 
+    /// Counts the ticks that passed while the replica was quiesced.
+    pub(super) fn skip(&mut self, ticks: u64) {
+        self.ticks = self.ticks.saturating_add(u32::try_from(ticks).unwrap_or(u32::MAX));
+    }
+
     /// True if the lead may be given; the first rest lasts `shortest` ticks.
     pub(super) fn is_over(&self, shortest: u32) -> bool {
         self.ticks >= self.length(shortest)

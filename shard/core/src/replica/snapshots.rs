@@ -284,6 +284,8 @@ impl RaftReplica {
         if self.raw.raft.state != StateRole::Leader {
             offers.clear();
         }
+        // A removed member never withdraws its request, which would keep the shard from quiescing.
+        offers.repairs.retain(|id, _| self.table.contains_key(id));
         effects.releases.extend(offers.take_releases());
         // A damaged state cannot be sent; another leader will create the snapshot.
         let begun =

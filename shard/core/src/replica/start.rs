@@ -15,6 +15,7 @@ use super::introductions::LeaderIntroductions;
 use super::leader_suspicion::LeaderSuspicion;
 use super::members::ConfDurability;
 use super::preference_rest::PreferenceRest;
+use super::quiescence::Quiescence;
 use super::storage::{LogCache, LogStorage, to_raft_conf_state};
 use super::truncation::{LogSample, truncation_batch};
 use crate::core_config::CoreConfig;
@@ -104,6 +105,7 @@ impl RaftReplica {
             preferred_leader: None,
             is_ineligible: false,
             preference_rest: PreferenceRest::default(),
+            quiescence: Quiescence::default(),
             queue: VecDeque::new(),
             pending: VecDeque::new(),
             handed_out: 0,

@@ -44,6 +44,7 @@ impl RaftReplica {
             oldest_entry_ns: cache.oldest_entry_ns(),
             snapshot: self.snapshot_phase(),
             is_hibernated: false,
+            is_quiesced: self.is_quiesced(),
             is_damaged: self.damage.is_some(),
             is_conf_durable: self.is_conf_durable(),
         }

@@ -53,6 +53,16 @@ impl RaftReplica {
         is_due
     }
 
+    /// Has the entries that no member needs deleted in this step, however few: a quiesced log does not age. True if there
+    /// are any.
+    pub(super) fn truncate_soon(&mut self) -> bool {
+        let is_due = self.unneeded().min(self.applied) >= self.raw.store().cache.first_index();
+        if is_due {
+            (self.ticks_since_truncation, self.is_log_sample_due) = (AGE_TICKS, true);
+        }
+        is_due
+    }
+
     /// Truncates the beginning of a long or old log if it is worthwhile.
     pub(super) fn truncate(&mut self, effects: &mut Effects) {
         assert!(self.damage.is_none(), "the log of a damaged replica is needed for its repair");

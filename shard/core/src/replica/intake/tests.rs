@@ -8,6 +8,7 @@ use super::*;
 use crate::command::CommandKind;
 use crate::effects::{CommittedEntries, Effects, Role};
 use crate::entry::{Command, EntryBuilder, LogEntry};
+use crate::peers::Peers;
 use crate::replica::storage::{from_raft_entry, seal};
 
 const SHARD: ShardId = ShardId(1);
@@ -44,7 +45,7 @@ fn a_member_speaks_only_from_its_own_node() {
         let message = to_first(2, message.encode_to_vec());
         for (node, expected) in [(NodeId(3), Some(MessageFault::Sender)), (NodeId(2), None)] {
             let (mut replica, mut effects) = (replica(), Effects::default());
-            replica.step((node, Now::default()), &message, &mut effects);
+            replica.step((node, Now::default()), &message, &Peers::default(), &mut effects);
             assert_eq!(fault(&effects), expected.as_ref(), "{kind:?} from {node}");
             assert_eq!(replica.status().term, if expected.is_some() { 5 } else { 6 }, "{kind:?}");
         }
@@ -97,7 +98,12 @@ fn nobody_else_leads_while_a_member_is_heard_leading() {
 /// A message of replica 3 that is not a Raft message.
 fn word(replica: &mut RaftReplica, payload: Vec<u8>) -> Effects {
     let mut effects = Effects::default();
-    replica.step((NodeId(3), Now::default()), &to_first(3, payload), &mut effects);
+    replica.step(
+        (NodeId(3), Now::default()),
+        &to_first(3, payload),
+        &Peers::default(),
+        &mut effects,
+    );
     assert_eq!(effects.refused, []);
     effects
 }

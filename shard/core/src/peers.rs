@@ -1,0 +1,216 @@
+//! Node liveness: one ping per pair of nodes stands in for the heartbeats of all their quiesced shards.
+//!
+//! A node pings the nodes that it shares a running replica with, once per heartbeat interval, and answers the pings of all
+//! others. Any message proves that its sender is live. A node that sends nothing for an election timeout is silent. Like
+//! heartbeats, pings test one direction of a link, and time is counted in ticks, so a stalled node blames no peer.
+//!
+//! A ping carries the sender's boot counter, because a node can restart faster than it becomes silent, and then does not
+//! run the replicas that others rely on.
+//!
+//! Payload: `0x00 ‖ 0x04 ‖ wants reply u8 ‖ boot counter u64`. No encoded Raft message begins with 0.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use ledger_types::{NodeId, ShardId};
+
+use crate::core_config::CoreConfig;
+use crate::effects::{Lane, OutMessage, RaftMessage};
+
+const PING: &[u8] = &[0, 4];
+
+/// A liveness message between two nodes. It belongs to no shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Ping {
+    /// The sender's [`CoreConfig::boot_counter`].
+    pub boot_counter: u64,
+    /// The sender depends on the receiver. Otherwise this is only a reply.
+    pub wants_reply: bool,
+}
+
+impl Ping {
+    /// The ping in a message; `None` if it is a message of a shard.
+    pub fn decode(message: &RaftMessage) -> Option<Ping> {
+        let (&wants_reply, counter) = message.payload.strip_prefix(PING)?.split_first()?;
+        let boot_counter = u64::from_be_bytes(counter.try_into().ok()?);
+        Some(Ping { boot_counter, wants_reply: wants_reply != 0 })
+    }
+
+    fn encode(self) -> RaftMessage {
+        let payload = [PING, &[self.wants_reply.into()], &self.boot_counter.to_be_bytes()].concat();
+        RaftMessage { shard: ShardId::SYSTEM, payload, ..RaftMessage::default() }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// Ticks since its last message.
+    silent_ticks: usize,
+    /// From its last ping.
+    boot_counter: Option<u64>,
+    /// The quiesced replicas here that rely on its pings.
+    dependents: BTreeSet<ShardId>,
+    /// It sent a message as a member of a shard since the last round of pings.
+    has_traffic: bool,
+    is_reply_due: bool,
+    /// It became silent or live, restarted, or may lead again: its dependents must be checked.
+    has_changed: bool,
+}
+
+/// What this node knows of the liveness of other nodes.
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    peers: BTreeMap<NodeId, Peer>,
+    /// Nodes whose last message said that they are catching up.
+    lagging: BTreeSet<NodeId>,
+    timeout_ticks: usize,
+    /// Ticks since the start.
+    ticks: u64,
+    ticks_since_ping: usize,
+}
+
+impl Peers {
+    pub(crate) fn new(config: &CoreConfig) -> Peers {
+        Peers { timeout_ticks: config.election_ticks, ..Peers::default() }
+    }
+
+    /// Ticks since the start of this node.
+    pub(crate) fn ticks(&self) -> u64 {
+        self.ticks
+    }
+
+    /// The nodes that should not become leaders now.
+    pub(crate) fn lagging(&self) -> &BTreeSet<NodeId> {
+        &self.lagging
+    }
+
+    /// Ticks since the last message of a node; the timeout if none is remembered.
+    pub(crate) fn silent_ticks(&self, node: NodeId) -> usize {
+        self.peers.get(&node).map_or(self.timeout_ticks, |peer| peer.silent_ticks)
+    }
+
+    pub(crate) fn is_live(&self, node: NodeId) -> bool {
+        self.silent_ticks(node) < self.timeout_ticks
+    }
+
+    /// True if the node is live and has not restarted since it sent this boot counter.
+    pub(crate) fn is_running(&self, node: NodeId, boot_counter: u64) -> bool {
+        let peer = self.peers.get(&node).filter(|peer| peer.silent_ticks < self.timeout_ticks);
+        peer.is_some_and(|peer| peer.boot_counter == Some(boot_counter))
+    }
+
+    /// Records a message from a node that has a replica of the message's shard.
+    pub(crate) fn heard_member(&mut self, node: NodeId, is_lagging: bool) {
+        self.heard(node).has_traffic = true;
+        self.set_lagging(node, is_lagging);
+    }
+
+    /// Records a ping. A delayed ping of an earlier process counts as one more restart, which only costs a check.
+    pub(crate) fn heard_ping(&mut self, node: NodeId, ping: Ping, is_lagging: bool) {
+        let peer = self.heard(node);
+        peer.has_changed |= peer.boot_counter.replace(ping.boot_counter) != Some(ping.boot_counter);
+        peer.is_reply_due |= ping.wants_reply;
+        // Only for members: leadership is transferred to nobody else, and unknown peers are unlimited in number.
+        if !peer.dependents.is_empty() {
+            self.set_lagging(node, is_lagging);
+        }
+    }
+
+    fn heard(&mut self, node: NodeId) -> &mut Peer {
+        let peer = self.peers.entry(node).or_default();
+        peer.has_changed |= mem::take(&mut peer.silent_ticks) >= self.timeout_ticks;
+        peer
+    }
+
+    fn set_lagging(&mut self, node: NodeId, is_lagging: bool) {
+        if is_lagging {
+            self.lagging.insert(node);
+        } else if self.lagging.remove(&node) {
+            self.heard(node).has_changed = true;
+        }
+    }
+
+    /// Records that a quiesced replica relies on the pings of a node.
+    pub(crate) fn add_dependent(&mut self, node: NodeId, shard: ShardId) {
+        let silent = || Peer { silent_ticks: self.timeout_ticks, ..Peer::default() };
+        self.peers.entry(node).or_insert_with(silent).dependents.insert(shard);
+    }
+
+    /// Records that a replica is not quiesced any more.
+    pub(crate) fn remove_dependent(&mut self, shard: ShardId) {
+        for peer in self.peers.values_mut() {
+            peer.dependents.remove(&shard);
+        }
+    }
+
+    /// Advances time. Returns the quiesced replicas that rely on a node whose state has changed.
+    pub(crate) fn tick(&mut self) -> Vec<ShardId> {
+        self.ticks += 1;
+        self.ticks_since_ping = self.ticks_since_ping.saturating_add(1);
+        let mut affected = Vec::new();
+        self.peers.retain(|_, peer| {
+            peer.silent_ticks = peer.silent_ticks.saturating_add(1);
+            if mem::take(&mut peer.has_changed) || peer.silent_ticks == self.timeout_ticks {
+                affected.extend(&peer.dependents);
+            }
+            peer.silent_ticks < self.timeout_ticks || !peer.dependents.is_empty()
+        });
+        affected
+    }
+
+    /// Sends the next round of pings if it is due.
+    pub(crate) fn send_pings(&mut self, config: &CoreConfig, messages: &mut Vec<OutMessage>) {
+        if self.ticks_since_ping < config.heartbeat_ticks {
+            return;
+        }
+        self.ticks_since_ping = 0;
+        for (&node, peer) in &mut self.peers {
+            let wants_reply = mem::take(&mut peer.has_traffic) || !peer.dependents.is_empty();
+            if mem::take(&mut peer.is_reply_due) || wants_reply {
+                let message = Ping { boot_counter: config.boot_counter, wants_reply }.encode();
+                messages.push(OutMessage { node, lane: Lane::Control, message });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(2);
+
+    fn ping(boot_counter: u64) -> Ping {
+        Ping { boot_counter, wants_reply: true }
+    }
+
+    #[test]
+    fn dependents_are_reported_once_for_silence_return_and_restart() {
+        let mut peers = Peers::new(&CoreConfig::default());
+        peers.heard_ping(NODE, ping(1), false);
+        peers.tick();
+        peers.add_dependent(NODE, ShardId(7));
+        let reported: Vec<usize> = (2..30).filter(|_| !peers.tick().is_empty()).collect();
+        assert_eq!(reported, [10]);
+        assert!(!peers.is_running(NODE, 1));
+        for (boot_counter, is_reported) in [(1, true), (1, false), (2, true), (2, false)] {
+            peers.heard_ping(NODE, ping(boot_counter), false);
+            assert_eq!(peers.tick() == [ShardId(7)], is_reported, "boot {boot_counter}");
+        }
+        assert!(peers.is_running(NODE, 2) && !peers.is_running(NODE, 1));
+    }
+
+    #[test]
+    fn unknown_peer_gets_one_reply_and_is_forgotten() {
+        let config = CoreConfig { boot_counter: 9, ..CoreConfig::default() };
+        let (mut peers, mut sent) = (Peers::new(&config), Vec::new());
+        peers.heard_ping(NODE, ping(1), true);
+        for _ in 0..config.election_ticks {
+            peers.tick();
+            peers.send_pings(&config, &mut sent);
+        }
+        let replies: Vec<_> = sent.iter().map(|one| Ping::decode(&one.message)).collect();
+        assert_eq!(replies, [Some(Ping { boot_counter: 9, wants_reply: false })]);
+        assert!(peers.peers.is_empty() && peers.lagging.is_empty());
+    }
+}
