@@ -12,6 +12,8 @@ use crate::swarm::Swarm;
 
 /// How long the next request is postponed when every client is busy.
 const HOLD_US: Micros = 200_000;
+/// Mean length of a pause between requests in which shards become idle.
+const LULL_US: Micros = 4_000_000;
 
 /// An action and when it happens.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -121,7 +123,8 @@ impl Author {
         let weights: u64 = swarm.weights.iter().map(|(_, weight)| weight).sum();
         if self.next_request <= self.next_fault || weights == 0 {
             let at_us = self.next_request;
-            self.next_request += self.gap(swarm.request_gap_us);
+            let is_lull = self.chance.hits(swarm.lulls);
+            self.next_request += self.gap(if is_lull { LULL_US } else { swarm.request_gap_us });
             return Action { at_us, act: Act::Request(self.request(swarm)) };
         }
         let at_us = self.next_fault;

@@ -22,6 +22,8 @@ pub(crate) enum Purpose {
     Hostile = 6,
     /// Vaults that move.
     HandOvers = 7,
+    /// The settings of quiescence.
+    Quiescence = 8,
 }
 
 /// One random stream.

@@ -95,7 +95,7 @@ impl World {
                 }
             }
         }
-        None
+        self.awake_shard()
     }
 
     /// Checks that all replicas have the same rows, and that these match the model.

@@ -13,7 +13,7 @@ use crate::boot;
 use crate::clock::Clock;
 use crate::installation::marked_shards;
 use crate::node::{ApplyJob, LogJob, Process, SeenStatus};
-use crate::world::{Phase, Work, World};
+use crate::world::{Phase, Sabotage, Work, World};
 
 impl World {
     /// Passes an input to the node at a place, if it runs.
@@ -167,6 +167,7 @@ impl World {
         let seen = process.shards.get_mut(&shard).expect("it tells of itself after its start");
         assert_eq!(seen.replica_id, status.replica_id, "a node has one replica of a shard");
         (seen.role, seen.term) = (role, term);
+        self.counts.quiesced += u64::from(status.is_quiesced);
         seen.set_conf(&status.conf_state);
     }
 
@@ -209,6 +210,9 @@ impl World {
         let node = &mut self.nodes[place];
         let mut core = self.swarm.core.clone();
         core.seed = self.options.seed ^ (node.id.0 << 40) ^ (node.boot << 20);
+        if self.options.sabotage != Some(Sabotage::NoWakeOnRestart) {
+            core.boot_counter = node.boot;
+        }
         let mut process = Process::new(core, self.swarm.apply, node.id, self.now);
         // During setup nothing has been truncated, and requests are not repeated.
         let sleeps = self.swarm.sleeps && self.phase != Phase::Setup;

@@ -170,6 +170,8 @@ impl World {
         };
         let (from, to, message) = heard[at].clone();
         self.hostile.is_honest = false;
+        // It passes for a sign of life, and so delays the detection of silence.
+        self.stale_replicas.clear();
         self.after(1, Event::Deliver { from, to, message: Box::new(message) });
         true
     }

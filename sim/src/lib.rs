@@ -24,6 +24,7 @@ mod invariants;
 mod members;
 mod network;
 mod node;
+mod quiescence;
 mod raft_header;
 mod readiness;
 mod recompute;

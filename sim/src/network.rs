@@ -71,12 +71,13 @@ impl World {
         self.counts.sent += 1;
         let sender = self.nodes[from].id;
         let Some(&to) = self.places.get(&out.node) else { return };
+        let is_open = self.network.is_open(from, to) || self.crosses_partitions(&out.message);
         let network = &mut self.network;
         let lossless = network.is_healed;
         let loss = if lossless { 0 } else { network.pace.drop + network.extra_drop };
         let is_lost = network.chance.hits(loss);
         let is_up = self.nodes[to].process.is_some();
-        if !network.is_open(from, to) || is_lost || !is_up {
+        if !is_open || is_lost || !is_up {
             self.counts.lost += 1;
             let link = &mut network.links[from][to];
             if self.now >= link.last_report + REPORT_EVERY_US {

@@ -47,6 +47,8 @@ struct Header {
     is_blind: bool,
     #[serde(default)]
     hands_over: bool,
+    #[serde(default)]
+    may_quiesce: bool,
 }
 
 /// Encodes a run's options and actions.
@@ -58,6 +60,7 @@ pub fn write(options: &Options, actions: &[Action]) -> String {
         sabotage: options.sabotage.map(Sabotage::name),
         is_blind: options.is_blind,
         hands_over: options.hands_over,
+        may_quiesce: options.may_quiesce,
     };
     let line = |value: Result<String, serde_json::Error>| value.expect("plain data") + "\n";
     let mut text = line(serde_json::to_string(&header));
@@ -94,7 +97,8 @@ pub fn read(text: &str) -> Result<(Options, Vec<Action>), ReplayError> {
         }
         actions.push(action);
     }
-    let Header { seed, events, is_blind, hands_over, .. } = header;
-    let options = Options { seed, events, sabotage, is_blind, keeps_trace: false, hands_over };
+    let Header { seed, events, is_blind, hands_over, may_quiesce, .. } = header;
+    let options =
+        Options { seed, events, sabotage, is_blind, keeps_trace: false, hands_over, may_quiesce };
     Ok((options, with_end(actions, 0)))
 }

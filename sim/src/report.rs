@@ -70,6 +70,8 @@ counts! {
     syncs: "syncs",
     boots: "starts",
     shards_opened: "replicas opened that slept",
+    quiesced: "replicas quiesced",
+    polls_quiesced: "checks of quiesced replicas",
     left: "replicas found to have left their shard at a start",
     torn_batches: "torn batches dropped",
     damage_found: "replicas found damaged",

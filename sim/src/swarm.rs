@@ -54,6 +54,8 @@ pub(crate) struct Swarm {
     pub(crate) wall_jump_ms: u64,
     /// Shards hibernate after a start until a request or message names them.
     pub(crate) sleeps: bool,
+    /// Requests per million after which there is none for seconds.
+    pub(crate) lulls: u64,
 }
 
 /// Timing and reliability of the network.
@@ -102,6 +104,7 @@ impl Swarm {
             writes_expire: false,
             wall_jump_ms: 0,
             sleeps: false,
+            lulls: 0,
         };
         // Drawn last, so that saved seeds and replays do not change.
         swarm.apply.history_blocks = [None, None, Some(0), Some(8), Some(100)][chance.place(5)];

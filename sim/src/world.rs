@@ -21,6 +21,7 @@ use crate::invariants::Checker;
 use crate::members::ShardPlan;
 use crate::network::Network;
 use crate::node::Node;
+use crate::quiescence::{self, StaleReplicas};
 use crate::report::{Counts, Violation};
 use crate::resize::Resize;
 use crate::setup::{self, Step};
@@ -49,13 +50,23 @@ pub struct Options {
     pub keeps_trace: bool,
     /// Vaults move between shards.
     pub hands_over: bool,
+    /// The seed decides whether idle shards quiesce. False in replays that were recorded without quiescence.
+    pub may_quiesce: bool,
 }
 
 impl Options {
     /// A run of a seed without a sabotage or trace.
     pub fn new(seed: u64, events: u64) -> Options {
         let (is_blind, keeps_trace, hands_over) = (false, false, false);
-        Options { seed, events, sabotage: None, is_blind, keeps_trace, hands_over }
+        Options {
+            seed,
+            events,
+            sabotage: None,
+            is_blind,
+            keeps_trace,
+            hands_over,
+            may_quiesce: true,
+        }
     }
 }
 
@@ -64,6 +75,10 @@ impl Options {
 pub enum Sabotage {
     /// The host reports rows as durable before the sync.
     EarlyAcknowledgement,
+    /// Pings cross partitions, so the silence of a node wakes no quiesced replica.
+    NoWakeOnSilence,
+    /// The boot counter stays the same, so the restart of a node wakes no quiesced replica.
+    NoWakeOnRestart,
     /// The host loses terms and votes in a crash, except what the log shows.
     LostHardState,
     /// The host answers reads from its own rows without asking the core.
@@ -139,6 +154,7 @@ pub(crate) struct World {
     pub(crate) plans: Vec<ShardPlan>,
     pub(crate) resizes: BTreeMap<ShardId, Resize>,
     pub(crate) removed: RemovedReplicas,
+    pub(crate) stale_replicas: StaleReplicas,
     pub(crate) network: Network,
     pub(crate) hostile: MessageForger,
     pub(crate) disks: Chance,
@@ -163,6 +179,9 @@ impl World {
     pub(crate) fn new(options: Options, given: Option<Vec<Action>>) -> World {
         let mut swarm = Swarm::draw(options.seed);
         let seed = options.seed;
+        if options.may_quiesce {
+            quiescence::draw(seed, &mut swarm);
+        }
         let hand_overs = HandOvers::new(seed, options.hands_over, &mut swarm);
         let source = match given {
             Some(mut list) => {
@@ -181,6 +200,7 @@ impl World {
             plans: Vec::new(),
             resizes: BTreeMap::new(),
             removed: RemovedReplicas::default(),
+            stale_replicas: StaleReplicas::new(),
             network: Network::new(seed, &swarm),
             hostile: MessageForger::new(seed),
             disks: Chance::new(seed, Purpose::Disks),
@@ -346,6 +366,7 @@ impl World {
         self.check_replicas();
         self.check_members_stored();
         self.check_readiness();
+        self.check_quiescence();
         match self.phase {
             Phase::Setup => {
                 if self.drive_setup() {

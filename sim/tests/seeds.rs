@@ -74,6 +74,8 @@ fn every_invariant_holds_over_many_seeds() {
         ("destructions are gone on with", counts.destructions_resumed, 5),
         ("shards come back to a node", counts.returned, 5),
         ("shards sleep after a start", counts.shards_opened, 200),
+        ("replicas quiesce", counts.quiesced, 3_000),
+        ("and are checked", counts.polls_quiesced, 30_000),
         ("all nodes are ready", counts.polls_all_ready, 2_000),
         ("expired entities are removed", counts.expired, 100),
         ("damage is found", counts.damage_found, 100),
@@ -180,6 +182,14 @@ fn what_was_repaired_stays_repaired() {
         let outcome = run(&options, Some(&actions));
         assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
         assert_eq!(outcome.actions.len(), actions.len(), "all of them were done");
+    }
+}
+
+#[test]
+fn broken_wake_rules_are_found() {
+    for sabotage in [Sabotage::NoWakeOnSilence, Sabotage::NoWakeOnRestart] {
+        let violation = find(sabotage, false).1.violation.expect("just found");
+        assert_eq!(violation.invariant, "quiesced replicas wake", "{violation}");
     }
 }
 
