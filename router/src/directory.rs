@@ -189,6 +189,11 @@ impl Directory {
         self.tables.read().shards.values().cloned().collect()
     }
 
+    /// The number of shards, including `_system`.
+    pub fn shard_count(&self) -> usize {
+        self.tables.read().shards.len()
+    }
+
     /// The tombstones of the replicas that were removed from a node, by shard and replica ID.
     pub fn tombstones_on(&self, node: NodeId) -> Vec<TombstoneEntity> {
         let tables = self.tables.read();
@@ -481,6 +486,7 @@ pub struct LeaderHint {
 pub struct LeaderHints {
     hints: RwLock<BTreeMap<ShardId, LeaderHint>>,
     changes: AtomicU64,
+    suspected: Mutex<BTreeSet<ShardId>>,
 }
 
 impl LeaderHints {
@@ -515,7 +521,13 @@ impl LeaderHints {
             && hint.leader == Some(node)
         {
             hint.leader = None;
+            self.suspected.lock().insert(shard);
         }
+    }
+
+    /// The shards whose leader was dropped by [`LeaderHints::suspect`] since the last call. For a single consumer.
+    pub fn take_suspected(&self) -> BTreeSet<ShardId> {
+        std::mem::take(&mut self.suspected.lock())
     }
 
     /// The hint for `shard`.

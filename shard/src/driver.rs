@@ -159,7 +159,10 @@ impl EventLoop {
                 self.rows.rows.extend(rows);
                 self.rows.completions.push(completion);
             }
-            Event::Wake(shard) => self.open_for_leader(shard),
+            Event::Wake(shard) => {
+                self.open_for_leader(shard);
+                self.inputs.push(Input::Wake { shard });
+            }
             Event::Remove(ended) => self.stop_removed(ended),
             Event::DeleteReleased(vault) => {
                 self.pipeline.run_alone(ExclusiveJob::DeleteReleased(vault));
@@ -188,7 +191,7 @@ impl EventLoop {
                 self.inputs.extend(inputs);
             }
             Event::Applied(inputs) => self.inputs.extend(inputs),
-            Event::Refresh => self.statuses.changed(&self.core.statuses()),
+            Event::Refresh => self.statuses.changed(&self.core.awake_statuses()),
             Event::Stop { flush } => self.stop = Some(flush),
         }
     }
@@ -216,6 +219,7 @@ impl EventLoop {
         if !effects.messages.is_empty() {
             crash_point!("crash::send");
             self.metrics.messages_out.fetch_add(effects.messages.len() as u64, Ordering::Relaxed);
+            self.metrics.heartbeats_out.fetch_add(effects.heartbeats, Ordering::Relaxed);
             self.outbox.send(mem::take(&mut effects.messages));
             crash_point!("crash::sent");
         }

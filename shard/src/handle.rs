@@ -4,6 +4,8 @@
 //! take most writes. Must never wait for the driver, nor execute any of its work, nor block it for long: readers hold the
 //! table's lock only to copy.
 
+mod changes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
@@ -33,6 +35,7 @@ use crate::damage::DamagedReplicas;
 use crate::ingress::{DiskRooms, Event, Gauge, OVERHEAD_BYTES, Waiter};
 use crate::metrics::{Metrics, MetricsReading};
 use crate::snapshots::SnapshotStore;
+pub(crate) use changes::StatusChanges;
 
 /// One write in so many is counted.
 const SAMPLED_PART: u64 = 8;
@@ -44,6 +47,7 @@ pub(crate) struct HandleState {
     pub(crate) requests: Arc<Gauge>,
     pub(crate) messages: Arc<Gauge>,
     pub(crate) statuses: Arc<StatusTable>,
+    pub(crate) status_changes: Arc<StatusChanges>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) damages: Arc<DamagedReplicas>,
     pub(crate) snapshots: Arc<SnapshotStore>,
@@ -139,7 +143,7 @@ impl ShardHandle {
     }
 
     /// Returns the monotonic time as of which the replica here is known to have applied everything that its shard had
-    /// committed; `None` if there is no such time. Starts a probe if one is due, which wakes a hibernated shard. See
+    /// committed; `None` if there is no such time. Starts a probe if one is due, which wakes the shard. See
     /// [`crate::quorum_contact`].
     pub fn probe_quorum(&self, shard: ShardId) -> Option<u64> {
         let gauges = self.line(shard, |line| line.gauges.clone())?;
@@ -254,9 +258,12 @@ impl ShardHandle {
         self.send(Event::Control(Input::ChangeMembers { shard, epoch, change }));
     }
 
-    /// Opens a hibernated shard, because its leader is needed. Ignored if it is open.
+    /// Opens a hibernated replica or wakes a quiesced one, because its leader is needed. Cheap if it is awake.
     pub fn wake(&self, shard: ShardId) {
-        self.send(Event::Wake(shard));
+        let is_idle = |line: &StatusLine| line.status.is_hibernated || line.status.is_quiesced;
+        if self.line(shard, is_idle) == Some(true) {
+            self.send(Event::Wake(shard));
+        }
     }
 
     /// Lets the replica here ask for votes now, unless it knows a leader. For a shard that was just made: nobody leads it,
@@ -349,13 +356,6 @@ impl ShardHandle {
         gauges.map(|gauges| gauges.vaults.take()).unwrap_or_default()
     }
 
-    /// Term and known leader of every shard that is not hibernated here.
-    pub fn leaders(&self) -> Vec<(ShardId, u64, Option<NodeId>)> {
-        let lines = self.shared.statuses.read();
-        let awake = lines.values().filter(|line| !line.status.is_hibernated);
-        awake.map(|line| (line.status.shard, line.status.term, line.status.leader)).collect()
-    }
-
     /// True if the shard's rows here are a consistent state: a replica exists, has its first snapshot, and is not
     /// installing one.
     pub fn is_readable(&self, shard: ShardId) -> bool {
@@ -366,7 +366,7 @@ impl ShardHandle {
         self.line(shard, is_readable).unwrap_or(false)
     }
 
-    /// Updates the status of every shard soon. The cost grows with the number of shards: for slow background timers.
+    /// Updates the status of every awake shard soon; that of the others is current. For slow background timers.
     pub fn refresh(&self) {
         self.send(Event::Refresh);
     }
@@ -438,12 +438,14 @@ pub(crate) type StatusTable = RwLock<BTreeMap<ShardId, StatusLine>>;
 #[derive(Debug)]
 pub(crate) struct StatusWriter {
     table: Arc<StatusTable>,
+    changes: Arc<StatusChanges>,
     gauges: BTreeMap<ShardId, Arc<Gauges>>,
 }
 
 impl StatusWriter {
-    pub(crate) fn new(table: Arc<StatusTable>) -> StatusWriter {
-        StatusWriter { table, gauges: BTreeMap::new() }
+    pub(crate) fn new(shared: &HandleState) -> StatusWriter {
+        let (table, changes) = (shared.statuses.clone(), shared.status_changes.clone());
+        StatusWriter { table, changes, gauges: BTreeMap::new() }
     }
 
     /// Adds a starting replica before any event for it. Ignored if it is already running.
@@ -481,7 +483,8 @@ impl StatusWriter {
     /// Records that a shard has no replica here any more.
     pub(crate) fn removed(&mut self, shard: ShardId) {
         self.gauges.remove(&shard);
-        self.table.write().remove(&shard);
+        let removed = self.table.write().remove(&shard);
+        self.changes.record(removed.as_ref().map(|line| &*line.status), None);
     }
 
     /// Replaces the status of these shards.
@@ -492,7 +495,9 @@ impl StatusWriter {
         let mut lines = self.table.write();
         for status in statuses {
             let gauges = self.gauges.entry(status.shard).or_default().clone();
-            lines.insert(status.shard, StatusLine { status: Arc::new(status.clone()), gauges });
+            let line = StatusLine { status: Arc::new(status.clone()), gauges };
+            let before = lines.insert(status.shard, line);
+            self.changes.record(before.as_ref().map(|line| &*line.status), Some(status));
         }
     }
 

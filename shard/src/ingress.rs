@@ -188,7 +188,7 @@ pub(crate) enum Event {
     },
     /// Starts, changes and results of work elsewhere: passed to the core unchanged.
     Control(Input),
-    /// A request needs this shard's leader: if it is hibernated, it is opened.
+    /// A request needs this shard's leader: its replica is opened or woken.
     Wake(ShardId),
     /// This replica was removed from its shard: end it, then delete it.
     Remove(StoppedReplica),
@@ -205,7 +205,7 @@ pub(crate) enum Event {
     },
     /// The apply stage has finished some entries.
     Applied(Vec<Input>),
-    /// Update the whole status table.
+    /// Update the statuses of the awake shards.
     Refresh,
     /// Stop. With `flush`, everything written is made durable first.
     Stop {

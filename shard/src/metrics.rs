@@ -115,6 +115,8 @@ counters! {
         refused: AtomicU64,
         messages_in: AtomicU64,
         messages_out: AtomicU64,
+        /// Raft heartbeats among them.
+        heartbeats_out: AtomicU64,
         /// Raft messages dropped because of the limit on queued bytes.
         messages_dropped: AtomicU64,
         /// Rejected Raft messages, by the kind of their fault: see [`MessageFault::NAMES`].

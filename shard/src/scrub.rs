@@ -25,6 +25,8 @@ use crate::vault_blocks::{NotRepaired, VaultBlocks};
 const PIECE_BYTES: u64 = 256 << 10;
 /// Bytes charged for seeking to a range, so that many small vaults are also read slowly.
 const RANGE_BYTES: u64 = 4 << 10;
+/// Bytes charged for each shard, so that a pass over thousands of empty ones is no continuous load.
+const SHARD_BYTES: u64 = 64 << 10;
 /// Pause between two passes.
 const PASS_PAUSE: Duration = Duration::from_secs(10);
 /// Bytes per second after damage was found: data next to it may be damaged as well.
@@ -116,6 +118,7 @@ impl Scrub<'_> {
             {
                 self.damages.log_unreadable(shard, &error.to_string());
             }
+            self.pace(SHARD_BYTES, rate)?;
         }
         Ok(())
     }
@@ -218,7 +221,12 @@ impl Scrub<'_> {
     /// Counts what was read, and waits for as long as that may take.
     fn account(&self, bytes: u64, rate: u64) -> Result<(), Shutdown> {
         self.metrics.scrubbed_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let pause = (bytes + RANGE_BYTES).saturating_mul(1_000_000) / rate;
+        self.pace(bytes + RANGE_BYTES, rate)
+    }
+
+    /// Waits for as long as reading this many bytes may take.
+    fn pace(&self, bytes: u64, rate: u64) -> Result<(), Shutdown> {
+        let pause = bytes.saturating_mul(1_000_000) / rate;
         if self.rest(Duration::from_micros(pause), rate) { Err(Shutdown) } else { Ok(()) }
     }
 

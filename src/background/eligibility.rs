@@ -16,6 +16,7 @@ use tracing::{info, warn};
 
 use super::disk_guard::DiskGauge;
 use crate::cluster::directory::DirectoryCache;
+use crate::lifecycle::scan_schedule::ScanSchedule;
 use crate::membership::PeerDisks;
 use crate::shards::leadership::transfer_leadership;
 use crate::signing::SigningServices;
@@ -112,15 +113,17 @@ impl Eligibility {
         let max = self.clock_skew_max;
         let mut before = BTreeSet::new();
         let mut transfers = LeadershipTransfers::default();
+        let mut schedule = ScanSchedule::default();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            self.clocks.set_members(self.members());
+            if schedule.is_due(self.shards.status_version(), Instant::now()) {
+                self.clocks.set_members(self.members());
+            }
             self.clocks.retain(|node| !self.directory.is_removed(node));
             if !max.is_zero() {
                 self.clocks.evaluate(max);
             }
             let obstacles = self.obstacles();
-            // Repeated every time, since shards may have started meanwhile.
             self.shards.set_ineligible(!obstacles.is_empty());
             let may_lead = !obstacles.iter().any(|obstacle| obstacle.concerns_all_shards());
             if let Some(attempt) = transfers.due(may_lead, SystemClock.now().monotonic_ms) {

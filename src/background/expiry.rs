@@ -58,6 +58,8 @@ struct KnownExpiry {
 #[derive(Debug, Default)]
 pub struct ExpiryBook {
     known: Mutex<BTreeMap<VaultRef, KnownExpiry>>,
+    /// Shards all of whose vaults are known, with the applied index at which that was so. They need no listing.
+    listed: Mutex<BTreeMap<ShardId, u64>>,
 }
 
 impl ExpiryBook {
@@ -78,6 +80,27 @@ impl ExpiryBook {
     /// Rows changed by other means than blocks, so every vault must be scanned again.
     pub fn forget(&self) {
         self.known.lock().clear();
+        self.listed.lock().clear();
+    }
+
+    /// The vaults of a shard that were not scanned yet. Calls `list` only if there can be any.
+    fn unscanned<E>(
+        &self,
+        shard: ShardId,
+        applied: u64,
+        list: impl FnOnce() -> Result<Vec<VaultRef>, E>,
+    ) -> Result<Vec<VaultRef>, E> {
+        // Held throughout, so that vaults that are forgotten meanwhile invalidate the result.
+        let mut listed = self.listed.lock();
+        if listed.get(&shard) == Some(&applied) {
+            return Ok(Vec::new());
+        }
+        let mut vaults = list()?;
+        vaults.retain(|vault| !self.is_known(*vault));
+        if vaults.is_empty() {
+            listed.insert(shard, applied);
+        }
+        Ok(vaults)
     }
 
     fn due(&self, time_s: u64) -> Vec<VaultRef> {
@@ -94,11 +117,12 @@ impl ExpiryBook {
 
     /// A scan of the vault begins: expiry times in its next blocks count in addition to the result.
     fn begin(&self, vault: VaultRef) {
-        let mut known = self.known.lock();
-        if known.len() >= VAULTS_MAX {
-            known.clear();
+        let is_full = self.known.lock().len() >= VAULTS_MAX;
+        if is_full {
+            self.forget();
         }
-        known.insert(vault, KnownExpiry { soonest: u64::MAX, rests_until: Instant::now() });
+        let unknown = KnownExpiry { soonest: u64::MAX, rests_until: Instant::now() };
+        self.known.lock().insert(vault, unknown);
     }
 
     /// The scan of a vault ended after this time.
@@ -120,6 +144,7 @@ impl ExpiryBook {
 
     fn drop_vault(&self, vault: VaultRef) {
         self.known.lock().remove(&vault);
+        self.listed.lock().clear();
     }
 }
 
@@ -254,12 +279,10 @@ impl Expiry {
         let statuses = self.shards.statuses();
         let led = statuses.iter().filter(|status| status.role == Role::Leader);
         let mut vaults = Vec::new();
-        for shard in led.map(|status| status.shard).filter(|shard| *shard != ShardId::SYSTEM) {
-            match self.reader.owned_vaults(shard) {
-                Ok(owned) => {
-                    let new = owned.into_iter().filter(|vault| !self.book.is_known(*vault));
-                    vaults.extend(new.take(VAULTS_PER_POLL));
-                }
+        for status in led.filter(|status| status.shard != ShardId::SYSTEM) {
+            let shard = status.shard;
+            match self.book.unscanned(shard, status.applied, || self.reader.owned_vaults(shard)) {
+                Ok(new) => vaults.extend(new.into_iter().take(VAULTS_PER_POLL)),
                 Err(error) => warn!(%shard, %error, "a shard's vaults cannot be listed"),
             }
         }
@@ -404,6 +427,21 @@ mod tests {
         assert!(book.due(80).is_empty(), "it rests");
         book.forget();
         assert!(!book.is_known(vault));
+    }
+
+    #[test]
+    fn idle_shard_is_listed_only_while_it_may_have_unscanned_vaults() {
+        let (book, vault) = (ExpiryBook::default(), VaultRef::new(1, 2));
+        let is_listed = |applied| book.unscanned(ShardId(1), applied, || Err(())).is_err();
+        let unscanned = || book.unscanned(ShardId(1), 7, || Ok::<_, ()>(vec![vault])).unwrap();
+        for forget in [ExpiryBook::drop_vault, |book: &ExpiryBook, _| book.forget()] {
+            assert_eq!(unscanned(), [vault]);
+            book.begin(vault);
+            assert_eq!(unscanned(), []);
+            assert_eq!([7, 8].map(is_listed), [false, true]);
+            forget(&book, vault);
+            assert!(is_listed(7));
+        }
     }
 
     #[tokio::test]

@@ -54,7 +54,8 @@ pub async fn propose_anywhere(
         return propose_at(access, leader, shard, command).await;
     }
     if access.shards.status(shard).is_some() {
-        wake_hibernated(access, shard);
+        // The next attempt finds the leader that the shard elects.
+        access.shards.wake(shard);
         return ProposeOutcome::NotLeader;
     }
     let entity = access.directory.copy.shard(shard);
@@ -93,13 +94,6 @@ async fn propose_at(
     outcome
 }
 
-/// Opens a hibernated replica, so that the next attempt finds the leader that its shard elects.
-fn wake_hibernated(access: &ClusterAccess, shard: ShardId) {
-    if access.shards.status(shard).is_some_and(|status| status.is_hibernated) {
-        access.shards.wake(shard);
-    }
-}
-
 /// Proposes a command on this node.
 pub(super) async fn propose_here(
     access: &ClusterAccess,
@@ -114,7 +108,6 @@ pub(super) async fn propose_here(
             return ProposeOutcome::Retry;
         }
     }
-    wake_hibernated(access, shard);
     outcome(propose_own(&access.shards, shard, command).await)
 }
 

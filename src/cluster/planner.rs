@@ -36,6 +36,8 @@ pub use snapshot::ClusterSnapshot;
 const SHARDS_REPORTED_MAX: usize = 10_000;
 /// A new leader of `_system` tells nobody who should lead shards before this time.
 const PREFERS_AFTER: Duration = Duration::from_secs(75);
+/// While the metadata does not change, one plan is skipped for every so many shards: each plan looks at all of them.
+const SHARDS_PER_SKIPPED_PLAN: usize = 2_000;
 
 /// The planner of a node, which works while the node leads `_system`.
 pub struct ClusterPlanner {
@@ -107,10 +109,10 @@ impl ClusterPlanner {
     /// Takes the report of a node, which the caller has identified.
     pub fn take(&self, node: NodeId, request: &ReportRequest) -> ReportResponse {
         let directory = &self.access.directory.copy;
-        let report = report::read(directory, node, request);
-        let followed = report::followed(directory, node, request);
         let leader = self.access.shards.leader(ShardId::SYSTEM).and_then(|(.., leader)| leader);
         let taken = self.with_term(|now, term| {
+            let report = report::read(directory, node, request);
+            let followed = report::followed(directory, node, request);
             let (nodes, shards) = (directory.nodes(), directory.shards());
             let led: BTreeSet<ShardId> = report.led.iter().map(|load| load.shard).collect();
             term.reports.receive_followed(now, node, followed);
@@ -137,12 +139,20 @@ impl ClusterPlanner {
     pub async fn run(self: Arc<ClusterPlanner>) {
         // One at most.
         let mut splits = JoinSet::new();
+        let (mut planned_revision, mut skipped) = (0, 0);
         loop {
             tokio::time::sleep(PlannerClock::pause(REPORT_INTERVAL)).await;
             if let Some(ended) = splits.try_join_next() {
                 self.disturb([ended.expect("a split does not panic")]);
             }
-            if !feature_level::is_elastic(&self.access.directory.copy) {
+            let directory = &self.access.directory.copy;
+            let is_unchanged = directory.revision() == planned_revision;
+            if is_unchanged && skipped < directory.shard_count() / SHARDS_PER_SKIPPED_PLAN {
+                skipped += 1;
+                continue;
+            }
+            (planned_revision, skipped) = (directory.revision(), 0);
+            if !feature_level::is_elastic(directory) {
                 continue;
             }
             if let Some(snapshot) = self.snapshot().await {

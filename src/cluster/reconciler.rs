@@ -9,7 +9,7 @@ pub mod removed_replicas;
 mod vaults;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity, ShardReplica};
 use ledger_shard::boot::{BootError, create_shard};
@@ -24,6 +24,7 @@ use super::commands::propose_system;
 use super::side_tasks::SideTasks;
 use super::{ClusterAccess, feature_level};
 use crate::config::Config;
+use crate::lifecycle::scan_schedule::ScanSchedule;
 use crate::membership::record::Voter;
 use crate::membership::{GenesisPromise, PeerState};
 
@@ -38,6 +39,17 @@ enum Subject {
     Members(ShardId),
     /// Replicas that are destroyed.
     Tombstones,
+}
+
+/// What a scan of the shards has left to do.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Backlog {
+    /// Nothing, until the metadata or a replica changes.
+    None,
+    /// A step must be repeated or checked.
+    Pending,
+    /// The members of a shard are changing.
+    MembersChanging,
 }
 
 /// Reconciles one node with its cluster.
@@ -62,15 +74,24 @@ impl Reconciler {
         let mut revisions = access.directory.subscribe();
         let mut remembered = self.peers.remembered_addresses().unwrap_or_default();
         let (mut vault_tasks, mut reports) = (SideTasks::default(), SideTasks::default());
+        let mut schedule = ScanSchedule::default();
         loop {
             self.remember_addresses(&mut remembered);
             self.check_membership();
-            self.start_replicas(&mut reports);
-            members::name_members(access, &mut reports);
-            if access.leaders.leader(ShardId::SYSTEM) == Some(access.identity.node) {
+            let leads = access.leaders.leader(ShardId::SYSTEM) == Some(access.identity.node);
+            let versions = (access.directory.revision(), access.shards.status_version(), leads);
+            let backlog = match schedule.is_due(versions, Instant::now()) {
+                true => self.scan_shards(leads, &mut reports).await,
+                false => Backlog::None,
+            };
+            if backlog != Backlog::None {
+                schedule.repeat();
+            }
+            if leads {
                 self.lead(&found, &mut vault_tasks).await;
             }
-            let is_changing = self.follow_members(&mut reports);
+            self.report_destroyed(&mut reports);
+            let is_changing = backlog == Backlog::MembersChanging;
             let pause = if is_changing { POLL_INTERVAL_AT_CHANGE } else { POLL_INTERVAL };
             tokio::select! {
                 _ = revisions.changed() => {}
@@ -81,18 +102,30 @@ impl Reconciler {
         }
     }
 
-    /// Takes the next steps of members that change. True if some shard's members are changing. Nodes of the release before
-    /// do not know the log entries for that, so it waits until the cluster's feature level is raised.
-    fn follow_members(&self, reports: &mut SideTasks<Subject>) -> bool {
+    /// Takes the steps that need a look at every shard. `leads` is true on the leader of `_system`.
+    async fn scan_shards(&self, leads: bool, reports: &mut SideTasks<Subject>) -> Backlog {
+        let access = &self.access;
+        let mut backlog = self.start_replicas(reports).max(members::name_members(access, reports));
+        // Nodes of the release before do not know the log entries that change members.
+        if !feature_level::is_elastic(&access.directory.copy) {
+            return backlog;
+        }
+        if leads {
+            backlog = backlog.max(members::replace_replicas(access).await);
+        }
+        backlog.max(members::follow_directory(access, self.config.listen_addr, reports))
+    }
+
+    /// Has the tombstones of destroyed replicas removed, once the cluster's feature level allows it.
+    fn report_destroyed(&self, reports: &mut SideTasks<Subject>) {
         if !feature_level::is_elastic(&self.access.directory.copy) {
-            return false;
+            return;
         }
         let destroyed = removed_replicas::destroyed(&self.access, &self.store);
         if !destroyed.is_empty() {
             let report = removed_replicas::report(self.access.clone(), destroyed);
             reports.begin(Subject::Tombstones, report);
         }
-        members::follow_directory(&self.access, self.config.listen_addr, reports)
     }
 
     /// The first command of the metadata shard, from the genesis that all founders promised.
@@ -164,18 +197,20 @@ impl Reconciler {
     }
 
     /// Starts replicas that the metadata places on this exact store and that do not run yet.
-    fn start_replicas(&self, tasks: &mut SideTasks<Subject>) {
+    fn start_replicas(&self, tasks: &mut SideTasks<Subject>) -> Backlog {
         let directory = &self.access.directory.copy;
         let node = self.access.identity.node;
         let registered = directory.node(node).is_some_and(|entity| {
             entity.store_id == self.store.id() && entity.state != NodeState::Removed
         });
+        let mut backlog = Backlog::None;
         if !registered {
-            return;
+            return backlog;
         }
         for shard in directory.shards() {
             let ours = shard.replica_on(node).filter(|replica| !replica.is_given_up());
             let (Some(ours), None) = (ours, self.access.shards.status(shard.id)) else { continue };
+            backlog = Backlog::Pending;
             if !members::is_certain(&self.access, &shard) {
                 // A replica that nobody asked for would keep the right one away.
                 let task = members::confirm(self.access.clone(), shard.clone());
@@ -197,6 +232,7 @@ impl Reconciler {
                 Err(error) => warn!(shard = shard.id.0, %error, "a shard cannot be created"),
             }
         }
+        backlog
     }
 
     /// The tasks of the metadata shard's leader.
@@ -207,11 +243,8 @@ impl Reconciler {
             return;
         }
         // The setting applies only when the cluster is founded; later shards are created by operators.
-        if directory.shards().iter().all(|shard| shard.id == ShardId::SYSTEM) {
+        if directory.shard_count() <= 1 {
             self.create_shards().await;
-        }
-        if feature_level::is_elastic(directory) {
-            members::replace_replicas(&self.access).await;
         }
         vaults::begin(vault_tasks, &self.access, directory);
     }

@@ -6,5 +6,6 @@ pub mod log_format;
 pub mod log_memory;
 pub mod log_output;
 pub mod readiness;
+pub mod scan_schedule;
 pub mod stop;
 pub mod tasks;

@@ -15,6 +15,8 @@ use ledger_types::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
+use super::scan_schedule::ScanSchedule;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The same after a start: most nodes are ready within moments, and a rolling restart may be waiting for that.
 const POLL_INTERVAL_AT_START: Duration = Duration::from_millis(50);
@@ -111,16 +113,25 @@ impl ReadinessCheck {
     /// Repeats the check until the task is aborted.
     pub async fn run(self: Arc<ReadinessCheck>) {
         let mut watch = ReplicaWatch::new(self.tick * HEARING_TICKS, self.wait);
+        let mut schedule = ScanSchedule::default();
         loop {
-            let outcome = self.poll(&mut watch);
-            if outcome.is_held {
+            let mut is_held = false;
+            let versions = (self.directory.revision(), self.shards.status_version());
+            if schedule.is_due(versions, Instant::now()) {
+                let outcome = self.poll(&mut watch);
+                if !outcome.lacking.is_empty() {
+                    schedule.repeat();
+                }
+                is_held = outcome.is_held;
+                self.readiness.take(outcome);
+            }
+            if is_held {
                 // The next check needs the replicas' progress up to then.
                 self.shards.refresh();
             }
             let has_quorum = self.probe_quorum();
-            let is_start = (outcome.is_held || !has_quorum) && self.started.elapsed() < START_TIME;
+            let is_start = (is_held || !has_quorum) && self.started.elapsed() < START_TIME;
             let pause = if is_start { POLL_INTERVAL_AT_START } else { POLL_INTERVAL };
-            self.readiness.take(outcome);
             tokio::time::sleep(pause).await;
         }
     }

@@ -21,6 +21,11 @@ pub fn read_replicas(set: &MetricSet, shards: &[Arc<ReplicaStatus>], now_wall_ns
         [("asleep", hibernated as f64), ("open", (shards.len() - hibernated) as f64)],
     );
     set.read_gauge(
+        "ledger_groups_quiesced",
+        "Open replicas here that do not tick, because their shards are idle.",
+        shards.iter().filter(|status| status.is_quiesced).count() as f64,
+    );
+    set.read_gauge(
         "ledger_replicas_damaged",
         "Replicas here whose rows are damaged and are brought anew.",
         shards.iter().filter(|status| status.is_damaged).count() as f64,
@@ -121,6 +126,11 @@ fn read_raft(set: &MetricSet, driver: &MetricsReading) {
         "ledger_raft_messages_received_total",
         "Raft messages received.",
         driver.messages_in,
+    );
+    set.read_counter(
+        "ledger_raft_heartbeats_sent_total",
+        "Raft heartbeats sent by leaders here.",
+        driver.heartbeats_out,
     );
     set.read_counter(
         "ledger_raft_messages_dropped_total",

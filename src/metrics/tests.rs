@@ -33,6 +33,7 @@ fn statuses() -> Vec<ReplicaStatus> {
         oldest_entry_ns: 30_000_000_000 + shard,
         snapshot: SnapshotPhase::None,
         is_hibernated: shard == 9,
+        is_quiesced: shard == 4,
         is_damaged: false,
         is_conf_durable: true,
     };
@@ -100,6 +101,7 @@ fn a_scrape_has_the_published_names_with_help() {
         "ledger_raft_has_leader{group=\"4\"} 1",
         "ledger_groups{state=\"open\"} 2",
         "ledger_groups{state=\"asleep\"} 1",
+        "ledger_groups_quiesced 1",
         "ledger_snapshots_cut_total 3",
         "ledger_snapshots_cut_failed_total 0",
         "ledger_snapshots_installed_total 2",

@@ -333,6 +333,8 @@ fn driver_config(config: &Config) -> DriverConfig {
             tick_ms: config.tick_ms,
             // Nodes decide by their copies of the cluster metadata: a new vault waits until its shard's leader knows it.
             prompt_shard: Some(ShardId::SYSTEM),
+            // A second with the default tick.
+            quiesce_ticks: Some(20),
             log_entries_max: config.raft_log_entries_max,
             log_bytes_max: config.raft_log_bytes_max,
             // Until the cluster metadata has been read.

@@ -27,9 +27,9 @@ use crate::lifecycle::tasks::keep_running;
 use crate::membership::{GenesisPromise, PeerState};
 use crate::signing::{signed_history, vault_repair};
 
-/// Pause between polls of shard statuses, for leader hints.
+/// Pause between polls for changes of leaders.
 const STATUS_EVERY: Duration = Duration::from_millis(50);
-/// Number of polls between two full refreshes of the statuses.
+/// Number of polls between two refreshes of the statuses of awake shards.
 const POLLS_PER_REFRESH: u64 = 10;
 
 /// Keeps the cluster metadata current, and the addresses of nodes that are not in it.
@@ -144,8 +144,13 @@ async fn learn_leaders((access, followers): (ClusterAccess, BlockFollowers)) {
         if poll.is_multiple_of(POLLS_PER_REFRESH) {
             shards.refresh();
         }
-        for (shard, term, leader) in shards.leaders() {
-            access.leaders.learn(shard, term, leader);
+        let suspected = access.leaders.take_suspected();
+        // A request has failed at the leader, which a quiesced replica would otherwise keep naming.
+        suspected.iter().for_each(|shard| shards.wake(*shard));
+        for shard in shards.take_leader_changes().into_iter().chain(suspected) {
+            if let Some((_, term, leader)) = shards.leader(shard) {
+                access.leaders.learn(shard, term, leader);
+            }
         }
         let changes = access.leaders.changes();
         let announce = |known: &mut u64| std::mem::replace(known, changes) != changes;

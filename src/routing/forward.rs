@@ -167,6 +167,8 @@ impl Call {
     }
 
     pub(super) fn there(&self, shard: ShardId, leader: Target) -> Result<Place, Failure> {
+        // If the leader has failed, this shard holds its election ahead of those without requests.
+        self.context.shards.wake(shard);
         let channel =
             self.context.channels.channel(&leader.address).ok_or_else(malformed_address)?;
         Ok(Place::There(RemoteNode { shard, leader, channel }))
@@ -208,14 +210,12 @@ impl Call {
         Failure::NotLeader { shard, leader }
     }
 
-    /// Updates the leader hints from this node's own replica, which learns of changes a little earlier. A hibernated
-    /// replica knows no leader and is woken, so that it takes part in electing one.
+    /// Updates the leader hints from this node's own replica, which learns of changes a little earlier. A hibernated or
+    /// quiesced replica is woken, so that it takes part in electing a leader.
     pub(crate) fn learn_here(&self, shard: ShardId) {
         let shards = &self.context.shards;
         if let Some((role, term, leader)) = shards.leader(shard) {
-            if leader.is_none() && shards.status(shard).is_some_and(|status| status.is_hibernated) {
-                shards.wake(shard);
-            }
+            shards.wake(shard);
             self.context.leaders.learn(shard, term, leader);
             if role != Role::Leader {
                 self.context.leaders.suspect(shard, self.local());

@@ -182,6 +182,7 @@ pub(super) fn shard_of(input: &Input) -> Option<ShardId> {
         | &Input::TransferLeader { shard, .. }
         | &Input::GiveUpLead { shard, .. }
         | &Input::Campaign { shard }
+        | &Input::Wake { shard }
         | &Input::NameMembers { shard, .. }
         | &Input::ChangeMembers { shard, .. }
         | &Input::SnapshotCreated { shard, .. }

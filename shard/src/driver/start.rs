@@ -196,8 +196,8 @@ pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assem
     };
     let queues = (&shared.sender, workers.exclusive());
     let pipeline = Pipeline::start(&config, (log, apply), queues, &fatal)?;
-    let mut core = config.core;
-    core.seed ^= store.seed();
+    let seed = config.core.seed ^ store.seed();
+    let core = CoreConfig { seed, boot_counter: store.boots(), ..config.core };
     let mut event_loop = EventLoop {
         core: NodeCore::new(core, node),
         events,
@@ -210,7 +210,7 @@ pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assem
         reads: HashMap::new(),
         tokens: 0,
         permits: Vec::new(),
-        statuses: StatusWriter::new(shared.statuses.clone()),
+        statuses: StatusWriter::new(&shared),
         replicas: Replicas::new(&hibernated, store.clone(), node),
         clock: parts.clock,
         refusals: Refusals::new(metrics.clone()),
@@ -241,6 +241,7 @@ fn shared_state(
         requests: Gauge::new(config.request_bytes_max),
         messages: Gauge::new(config.message_bytes_max),
         statuses: Arc::default(),
+        status_changes: Arc::default(),
         metrics,
         damages,
         snapshots,

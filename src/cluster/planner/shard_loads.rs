@@ -19,6 +19,8 @@ use crate::cluster::ClusterAccess;
 
 /// Sizes of shards are measured once in so many reports: they change slowly, and each costs a look at every vault.
 const REPORTS_PER_MEASUREMENT: u64 = 12;
+/// The same for a shard that has applied nothing since: only flushes and compactions change its size.
+const REPORTS_PER_IDLE_MEASUREMENT: u64 = 120;
 /// Shards of which a report names the busiest vaults: those with most writes.
 pub(super) const SHARDS_WITH_VAULTS_MAX: usize = 64;
 
@@ -36,7 +38,9 @@ pub(super) struct ShardLoads {
 
 #[derive(Default)]
 struct ShardSamples {
-    bytes: Option<u64>,
+    bytes: u64,
+    /// The applied index when `bytes` was measured.
+    measured_at: Option<u64>,
     writes: MeanRate,
     reads: MeanRate,
     vaults: VaultRates,
@@ -52,13 +56,10 @@ impl ShardLoads {
     ) -> Vec<LedShard> {
         let led = statuses.iter().filter(|status| status.role == Role::Leader);
         self.keep(&led.clone().map(|status| status.shard).collect());
-        if self.reports.is_multiple_of(REPORTS_PER_MEASUREMENT) {
-            self.shards.values_mut().for_each(|samples| samples.bytes = None);
-        }
-        self.reports += 1;
         let led = led.take(SHARDS_REPORTED_MAX);
         let mut led: Vec<LedShard> =
             led.map(|status| self.measure_one(now, access, status)).collect();
+        self.reports += 1;
         self.add_busiest_vaults(&mut led);
         led
     }
@@ -76,11 +77,20 @@ impl ShardLoads {
     ) -> LedShard {
         let (shard, shards) = (status.shard, &access.shards);
         let samples = self.shards.entry(shard).or_default();
+        let reports_per_measurement = match samples.measured_at {
+            None => 1,
+            Some(applied) if applied == status.applied => REPORTS_PER_IDLE_MEASUREMENT,
+            Some(_) => REPORTS_PER_MEASUREMENT,
+        };
+        if self.reports.is_multiple_of(reports_per_measurement) {
+            samples.bytes = access.reader.shard_bytes(shard);
+            samples.measured_at = Some(status.applied);
+        }
         samples.vaults.update(now, || shards.take_busy_vaults(shard));
         LedShard {
             shard: shard.0,
             term: status.term,
-            bytes: *samples.bytes.get_or_insert_with(|| access.reader.shard_bytes(shard)),
+            bytes: samples.bytes,
             writes_per_second: samples.writes.update(now, shards.writes_proposed(shard)),
             reads_per_second: samples.reads.update(now, shards.reads_answered(shard)),
             busiest_vaults: Vec::new(),
@@ -184,7 +194,7 @@ mod tests {
     fn what_was_measured_of_a_shard_ends_with_its_leadership() {
         let mut loads = ShardLoads::default();
         for shard in [1, 2] {
-            loads.shards.entry(ShardId(shard)).or_default().bytes = Some(5);
+            loads.shards.entry(ShardId(shard)).or_default().bytes = 5;
         }
         loads.keep(&BTreeSet::from([ShardId(2)]));
         assert_eq!(loads.shards.keys().collect::<Vec<_>>(), [&ShardId(2)]);

@@ -17,18 +17,18 @@ use ledger_shard::{MemberChange, MemberProgress, Replica, ReplicaStatus, Role, S
 use ledger_types::{ReplicaId, ShardId};
 use tracing::{debug, info, warn};
 
-use super::{Subject, system};
+use super::{Backlog, Subject, system};
 use crate::cluster::ClusterAccess;
 use crate::cluster::bundle_link::{first_unlinked, make_link};
 use crate::cluster::commands::{propose_anywhere, system_entry};
 use crate::cluster::side_tasks::SideTasks;
 
 /// Begins replacements that are due. Only for the node that leads the metadata shard.
-pub(super) async fn replace_replicas(access: &ClusterAccess) {
+pub(super) async fn replace_replicas(access: &ClusterAccess) -> Backlog {
     let directory = &access.directory.copy;
     let plan = plan_replacements(&directory.nodes(), &directory.shards());
     if plan.is_empty() {
-        return;
+        return Backlog::None;
     }
     for replacement in plan {
         let Replacement { shard, epoch, old, node } = replacement;
@@ -38,17 +38,17 @@ pub(super) async fn replace_replicas(access: &ClusterAccess) {
     }
     // The next plan needs a copy that includes these.
     access.catch_up().await;
+    Backlog::Pending
 }
 
-/// Executes the next step of each shard that this node leads: those that wait for the metadata shard in `tasks`. True if
-/// some shard's members are changing.
+/// Executes the next step of each shard that this node leads: those that wait for the metadata shard in `tasks`.
 pub(super) fn follow_directory(
     access: &ClusterAccess,
     listen_addr: SocketAddr,
     tasks: &mut SideTasks<Subject>,
-) -> bool {
+) -> Backlog {
     let directory = &access.directory.copy;
-    let mut is_changing = false;
+    let (mut backlog, mut is_changing) = (Backlog::None, false);
     for status in access.shards.statuses() {
         let Some(entity) = directory.shard(status.shard) else { continue };
         if status.is_hibernated && entity.is_changing() {
@@ -65,6 +65,7 @@ pub(super) fn follow_directory(
             Ok(unlinked) => {
                 let step = next_step(&entity, &view(&status), unlinked.is_none());
                 let Some(step) = step else { continue };
+                backlog = Backlog::Pending;
                 let subject = Subject::Members(status.shard);
                 if !is_certain(access, &entity) {
                     tasks.begin(subject, confirm(access.clone(), entity));
@@ -78,14 +79,16 @@ pub(super) fn follow_directory(
     if is_changing {
         // The next check needs the progress of the new replicas.
         access.shards.refresh();
+        return Backlog::MembersChanging;
     }
-    is_changing
+    backlog
 }
 
 /// Names their members to replicas that lost the state which says who they are: they vote, but follow nobody, and their
 /// shard may have no majority. Members that are not certain are confirmed in `tasks` first.
-pub(super) fn name_members(access: &ClusterAccess, tasks: &mut SideTasks<Subject>) {
+pub(super) fn name_members(access: &ClusterAccess, tasks: &mut SideTasks<Subject>) -> Backlog {
     let directory = &access.directory.copy;
+    let mut backlog = Backlog::None;
     for status in access.shards.statuses().into_iter().filter(|status| is_unaware(status)) {
         let Some(entity) = directory.shard(status.shard) else { continue };
         let named = entity.replicas.iter().filter(|one| !one.is_given_up());
@@ -94,6 +97,7 @@ pub(super) fn name_members(access: &ClusterAccess, tasks: &mut SideTasks<Subject
         if named == status.replicas {
             continue;
         }
+        backlog = Backlog::Pending;
         if is_certain(access, &entity) {
             access.shards.name_members(status.shard, named);
         } else {
@@ -101,6 +105,7 @@ pub(super) fn name_members(access: &ClusterAccess, tasks: &mut SideTasks<Subject
             tasks.begin(Subject::Members(status.shard), task);
         }
     }
+    backlog
 }
 
 /// True for a running replica that has no members in its state.

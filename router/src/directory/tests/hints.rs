@@ -49,6 +49,17 @@ fn a_silent_leader_is_dropped_until_it_is_heard_of_again() {
 }
 
 #[test]
+fn suspected_shards_are_reported_once() {
+    let hints = LeaderHints::new();
+    for shard in [1, 2] {
+        hints.learn(ShardId(shard), 5, Some(NodeId(shard)));
+        hints.suspect(ShardId(shard), NodeId(2));
+    }
+    assert_eq!(Vec::from_iter(hints.take_suspected()), [ShardId(2)]);
+    assert!(hints.take_suspected().is_empty());
+}
+
+#[test]
 fn shards_are_apart() {
     let hints = LeaderHints::new();
     assert!(hints.learn(ShardId(1), 5, Some(NodeId(1))));
