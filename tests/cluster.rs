@@ -56,6 +56,7 @@ mod proofs;
 mod purging;
 mod python_clients;
 mod quarantine;
+mod quiescence;
 mod quorum_loss;
 mod raw_call;
 mod recovery;

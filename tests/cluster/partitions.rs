@@ -19,10 +19,10 @@ use super::operators::Operator;
 use super::points::Points;
 
 /// Whether a connection that the first node opens to the second is cut.
-type Cut = Box<dyn Fn(usize, usize) -> bool + Send + Sync>;
+pub(super) type Cut = Box<dyn Fn(usize, usize) -> bool + Send + Sync>;
 
 /// Routes the connections that a node opens through proxies that obey `cut`.
-fn dial_through_proxies(spec: &mut ServerSpec, cut: &watch::Sender<Cut>) {
+pub(super) fn dial_through_proxies(spec: &mut ServerSpec, cut: &watch::Sender<Cut>) {
     let from: usize = spec.name.parse().unwrap();
     let mut dialled = Vec::new();
     for (to, target) in spec.peers.iter().cloned().enumerate().filter(|(to, _)| *to != from) {
@@ -54,7 +54,7 @@ async fn pass(mut near: TcpStream, target: String) -> std::io::Result<()> {
 }
 
 /// The error with which a stream ends.
-async fn end_of<T>(mut stream: Streaming<T>) -> Status {
+pub(super) async fn end_of<T>(mut stream: Streaming<T>) -> Status {
     let end = async {
         loop {
             match stream.message().await {
@@ -66,7 +66,7 @@ async fn end_of<T>(mut stream: Streaming<T>) -> Status {
     timeout(WAIT_MAX, end).await.expect("the watch ends")
 }
 
-async fn watch_blocks(node: &Node, vault: VaultRef) -> Streaming<v1::BlockAnnouncement> {
+pub(super) async fn watch_blocks(node: &Node, vault: VaultRef) -> Streaming<v1::BlockAnnouncement> {
     let request = v1::WatchBlocksRequest { start_height: 2, ..about(vault) };
     let open = async || node.reads().watch_blocks(request).await;
     eventually("the watch opens", open).await.into_inner()
