@@ -13,7 +13,7 @@ use crate::chance::{Chance, Purpose};
 use crate::clock::Micros;
 use crate::faults::Fault;
 use crate::swarm::Swarm;
-use crate::world::{Sabotage, World};
+use crate::world::{Options, Sabotage, World};
 
 /// Election timeouts for which a quiesced replica may be wrong: one to notice silence, and the rest for clock drift and lost
 /// messages. The wake queue adds up to a tick per shard.
@@ -25,9 +25,13 @@ const EXTRA_SHARDS: usize = 10;
 pub(crate) type StaleReplicas = BTreeMap<(usize, ShardId), Micros>;
 
 /// Enables quiescence in most seeds, with pauses between requests in which it can happen.
-pub(crate) fn draw(seed: u64, swarm: &mut Swarm) {
-    let mut chance = Chance::new(seed, Purpose::Quiescence);
-    if chance.hits(250_000) {
+pub(crate) fn draw(options: &Options, swarm: &mut Swarm) {
+    let mut chance = Chance::new(options.seed, Purpose::Quiescence);
+    // Each sabotage gets the load that shows it soonest.
+    let breaks_waking =
+        matches!(options.sabotage, Some(Sabotage::NoWakeOnSilence | Sabotage::NoWakeOnRestart));
+    let is_off = chance.hits(250_000) || options.sabotage.is_some_and(|one| one.breaks_leases());
+    if !options.may_quiesce || (is_off && !breaks_waking) {
         return;
     }
     swarm.core.quiesce_ticks = Some(chance.pick(&[1, 5, 20]));
@@ -37,9 +41,11 @@ pub(crate) fn draw(seed: u64, swarm: &mut Swarm) {
         let extra = swarm.shards.iter().cycle().take(EXTRA_SHARDS).cloned();
         swarm.shards.extend(extra.collect::<Vec<_>>());
     }
-    if chance.hits(300_000) {
+    if chance.hits(300_000) || breaks_waking {
         make_mostly_idle(swarm);
     }
+    // A steady read load would keep every shard awake.
+    swarm.keeps_leases &= swarm.lulls < 50_000;
 }
 
 /// Leaves it to the pings to notice failed nodes: requests are rare, and a restarted replica does not campaign.

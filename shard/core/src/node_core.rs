@@ -49,6 +49,9 @@ pub struct NodeCore {
     ticks_since_lag_check: u32,
     /// Also for shards that start later.
     preferred_leaders: BTreeMap<ShardId, ReplicaId>,
+    /// The vote embargo of replicas that start: it covers what they promised in an earlier process, or before they were
+    /// reopened. `None` before the first step.
+    embargo_end_ms: Option<u64>,
 }
 
 impl NodeCore {
@@ -60,6 +63,7 @@ impl NodeCore {
     /// Processes all inputs and returns the resulting effects. Received messages are handled before time advances, so
     /// that a stall does not look like a failed leader.
     pub fn step(&mut self, inputs: &mut Vec<Input>, now: Now, effects: &mut Effects) {
+        self.embargo_end_ms.get_or_insert(now.monotonic_ms + self.config.vote_embargo_ms);
         for input in inputs.drain(..) {
             self.handle(input, now, effects);
         }
@@ -103,10 +107,11 @@ impl NodeCore {
             },
             Input::Read { shard, token, deadline_ms } => match self.visit(shard) {
                 Some(replica) => replica.read(token, deadline_ms),
-                None => {
-                    let result = Err(Refusal::NoReplica);
-                    effects.reads.push(ReadAnswer { token, result });
-                }
+                None => effects.reads.push(ReadAnswer { token, result: Err(Refusal::NoReplica) }),
+            },
+            Input::AwaitApplied { shard, token, index } => match self.visit(shard) {
+                Some(replica) => replica.await_applied(token, index),
+                None => effects.reads.push(ReadAnswer { token, result: Err(Refusal::NoReplica) }),
             },
             Input::Message { from, message } => self.message((from, now), &message, effects),
             Input::Persisted { shard, ready } => self.started(shard).persisted(ready, effects),
@@ -120,7 +125,7 @@ impl NodeCore {
                 let lagging_nodes = self.peers.lagging().clone();
                 self.tell(shard, |one| one.give_up_lead(attempt, &lagging_nodes));
             }
-            Input::Campaign { shard } => self.tell(shard, RaftReplica::campaign),
+            Input::Campaign { shard } => self.tell(shard, |one| one.campaign(now.monotonic_ms)),
             Input::Wake { shard } => self.tell(shard, RaftReplica::note_activity),
             Input::ChangeMembers { shard, epoch, change } => {
                 self.tell(shard, |one| one.change_members(epoch, &change));
@@ -159,7 +164,9 @@ impl NodeCore {
     fn collect(&mut self, shard: ShardId, now: Now, effects: &mut Effects) {
         let Some(replica) = self.shards.get_mut(&shard) else { return };
         let has_ended = replica.collect(now, effects);
+        replica.publish_lease(now.monotonic_ms, effects);
         if has_ended {
+            self.embargo_end_ms = self.embargo_end_ms.max(Some(replica.embargo_end_ms()));
             self.shards.remove(&shard);
             self.awake.remove(&shard);
             self.peers.remove_dependent(shard);
@@ -232,6 +239,7 @@ impl NodeCore {
         let mut replica = RaftReplica::new(boot, &self.config);
         replica.prefer_leader(self.preferred_leaders.get(&shard).copied());
         replica.set_ineligible(self.is_ineligible);
+        replica.inherit_embargo(self.embargo_end_ms.expect("replicas start in a step"));
         self.shards.insert(shard, replica);
         self.awake.insert(shard);
         self.dirty.insert(shard);
@@ -270,7 +278,8 @@ impl NodeCore {
             self.queue_wakes(affected);
             for &shard in &self.awake {
                 let replica = self.shards.get_mut(&shard).expect(AWAKE_RUNS);
-                let has_effects = replica.tick(self.peers.lagging(), &self.full_nodes);
+                let has_effects =
+                    replica.tick(now.monotonic_ms, self.peers.lagging(), &self.full_nodes);
                 if replica.tick_quiescence(&self.peers) || has_effects {
                     self.dirty.insert(shard);
                 }
