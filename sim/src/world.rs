@@ -258,7 +258,9 @@ impl World {
     /// A short run that ended healthy, for tests of the final checks.
     #[cfg(test)]
     pub(crate) fn ended(seed: u64) -> World {
-        let mut world = World::new(Options::new(seed, 6_000), None);
+        // Pauses between requests would leave vaults empty.
+        let options = Options { may_quiesce: false, ..Options::new(seed, 6_000) };
+        let mut world = World::new(options, None);
         world.run();
         assert_eq!(world.violation, None, "seed {seed}");
         world

@@ -102,6 +102,8 @@ fn shard_fails_over_quiesces_without_the_node_and_catches_it_up() {
 #[test]
 fn restart_of_the_leader_is_detected_without_silence() {
     let mut cluster = quiesced(1);
+    // Until the vote embargo of the last heartbeat is over.
+    cluster.tick(10);
     cluster.crash(2);
     // As if it were hibernated: the node answers pings, but does not run the replica.
     cluster.nodes.get_mut(&2).expect("known").durable.remove(&SHARD);
