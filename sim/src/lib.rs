@@ -25,6 +25,7 @@ mod leases;
 mod members;
 mod network;
 mod node;
+mod quiescence;
 mod raft_header;
 mod readiness;
 mod recompute;

@@ -55,6 +55,8 @@ pub(crate) struct Swarm {
     pub(crate) wall_jump_ms: u64,
     /// Shards hibernate after a start until a request or message names them.
     pub(crate) sleeps: bool,
+    /// Requests per million after which there is none for seconds.
+    pub(crate) lulls: u64,
     /// Leaders hold their leases all the time, as under a steady read load.
     pub(crate) keeps_leases: bool,
 }
@@ -105,6 +107,7 @@ impl Swarm {
             writes_expire: false,
             wall_jump_ms: 0,
             sleeps: false,
+            lulls: 0,
             keeps_leases: false,
         };
         // Drawn last, so that saved seeds and replays do not change.

@@ -6,7 +6,7 @@ use ledger_sim::{Counts, Fault, Options, Outcome, Sabotage, replay, run, shrink}
 /// Number of seeds in `make check`.
 const QUICK_SEEDS: u64 = 24;
 /// Number of seeds in `make test-all`: enough for every rare fault to occur many times.
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 300;
 /// Events of each seed before all faults are repaired.
 const EVENTS: u64 = 15_000;
 /// Number of seeds within which a deliberate bug must be found.
@@ -78,6 +78,8 @@ fn every_invariant_holds_over_many_seeds() {
         ("destructions are gone on with", counts.destructions_resumed, 5),
         ("shards come back to a node", counts.returned, 5),
         ("shards sleep after a start", counts.shards_opened, 200),
+        ("replicas quiesce", counts.quiesced, 3_000),
+        ("and are checked", counts.polls_quiesced, 30_000),
         ("all nodes are ready", counts.polls_all_ready, 2_000),
         ("expired entities are removed", counts.expired, 100),
         ("damage is found", counts.damage_found, 100),
@@ -194,6 +196,14 @@ fn what_was_repaired_stays_repaired() {
         let outcome = run(&options, Some(&actions));
         assert!(outcome.violation.is_none(), "{:?}", outcome.violation);
         assert_eq!(outcome.actions.len(), actions.len(), "all of them were done");
+    }
+}
+
+#[test]
+fn broken_wake_rules_are_found() {
+    for sabotage in [Sabotage::NoWakeOnSilence, Sabotage::NoWakeOnRestart] {
+        let violation = find(sabotage, false).1.violation.expect("just found");
+        assert_eq!(violation.invariant, "quiesced replicas wake", "{violation}");
     }
 }
 

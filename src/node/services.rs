@@ -338,6 +338,8 @@ fn driver_config(config: &Config) -> DriverConfig {
             lease_ms: if config.lease_reads { ledger_shard::LEASE_MS } else { 0 },
             // Nodes decide by their copies of the cluster metadata: a new vault waits until its shard's leader knows it.
             prompt_shard: Some(ShardId::SYSTEM),
+            // A second with the default tick.
+            quiesce_ticks: Some(20),
             log_entries_max: config.raft_log_entries_max,
             log_bytes_max: config.raft_log_bytes_max,
             // Until the cluster metadata has been read.

@@ -18,6 +18,7 @@ pub mod key_values;
 pub mod leadership_transfers;
 pub mod lease;
 mod node_core;
+pub mod peers;
 pub mod query;
 pub mod quorum_contact;
 pub mod quorum_recovery;
