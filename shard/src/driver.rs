@@ -35,7 +35,6 @@ use crate::stages::{CommittedBatch, LogBatch, WaitingCommand};
 use crate::store::StoreError;
 pub use log_stage::DriverMode;
 use log_stage::LogStage;
-pub(crate) use proposals::ClaimGuard;
 use proposals::Proposals;
 use replicas::{Replicas, shard_of};
 #[cfg(test)]

@@ -11,8 +11,10 @@
 //! The queue does no I/O and takes the time as an input.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 
 use ledger_types::{ShardId, VaultRef};
+use parking_lot::Mutex;
 
 /// Work that one vault may have in flight, in units of `CheckedCommand::cost`: about ten milliseconds of apply.
 const VAULT_WINDOW: u64 = 512;
@@ -25,6 +27,18 @@ pub(crate) struct Claim {
     pub(crate) shard: ShardId,
     pub(crate) vault: VaultRef,
     pub(crate) cost: u64,
+}
+
+/// Adds its claim to a list of released ones when it is dropped, however its proposal ends.
+pub(crate) struct ClaimGuard {
+    pub(crate) claim: Claim,
+    pub(crate) released: Arc<Mutex<Vec<Claim>>>,
+}
+
+impl Drop for ClaimGuard {
+    fn drop(&mut self) {
+        self.released.lock().push(self.claim);
+    }
 }
 
 struct Queued<T> {

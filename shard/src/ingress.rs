@@ -19,8 +19,7 @@ use ledger_types::{NodeId, ShardId};
 use parking_lot::RwLock;
 
 use crate::callbacks::{AppliedCommand, RowsCompletion};
-use crate::driver::ClaimGuard;
-use crate::fair_queue::Claim;
+use crate::fair_queue::{Claim, ClaimGuard};
 
 /// Bytes charged for a request or message in addition to its payload.
 pub(crate) const OVERHEAD_BYTES: usize = 256;

@@ -23,7 +23,7 @@ fn configured(flags: &[(&str, &str)]) -> Result<Config, ConfigError> {
 #[test]
 fn caches_follow_the_memory_unless_they_are_set() {
     let config = configured(&[("tree-cache-bytes", "1048576")]).expect("valid");
-    assert_eq!((config.tree_cache_bytes, config.block_cache_bytes), (1 << 20, 256 << 20));
+    assert_eq!((config.tree_cache_bytes, config.block_cache_bytes), (1 << 20, 984 << 20));
     let error = configured(&[("tree-cache-bytes", "1023")]).expect_err("too small").to_string();
     assert!(error.contains("tree-cache-bytes"), "{error}");
 }

@@ -4,7 +4,6 @@
 //! one that has a request in progress, unless its client is no longer trusted.
 
 mod accept;
-mod coalesce;
 mod connection;
 pub mod descriptors;
 

@@ -4,7 +4,7 @@
 use ledger_types::Digest;
 
 use super::assembly::{Assembly, EqualSeparators};
-use super::nodes::{Branch, NO_PAGE, NodeId, StoredPage};
+use super::nodes::{Branch, BucketLeaf, NO_PAGE, NodeId, StoredPage};
 use super::page::{self, EntryKind};
 use super::{BUCKET_LEAVES, Bucket, StateTree, bits};
 use crate::hash;
@@ -80,12 +80,6 @@ pub(super) enum RowsAt {
     TreeState,
     /// The rows are ahead of the tree, which is catching up.
     Tip,
-}
-
-/// A leaf of a bucket that is being loaded.
-pub(super) struct BucketLeaf {
-    pub(super) key: Box<[u8]>,
-    pub(super) hash: Digest,
 }
 
 /// A completed subtree.

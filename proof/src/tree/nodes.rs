@@ -125,6 +125,12 @@ impl Bucket {
     }
 }
 
+/// A leaf of a bucket that is being loaded.
+pub(super) struct BucketLeaf {
+    pub(super) key: Box<[u8]>,
+    pub(super) hash: Digest,
+}
+
 /// A stored page, whether or not its branches are loaded.
 #[derive(Clone, Copy, Default)]
 pub(super) struct StoredPage {

@@ -6,8 +6,7 @@
 //!
 //! Each leaf is `hash 32 ‖ bytes shared with the previous key u16 ‖ rest of the key (u16 length)`.
 
-use super::load::BucketLeaf;
-use super::nodes::{Bucket, Node, NodeId};
+use super::nodes::{Bucket, BucketLeaf, Node, NodeId};
 use super::{BUCKET_LEAVES, StateTree, Step, bits};
 use crate::encoding::{DecodeError, Reader, Writer};
 use crate::read_fault::ReadFault;

@@ -7,7 +7,7 @@ use ledger_shard_core::effects::{Input, Refusal};
 use parking_lot::Mutex;
 
 use super::EventLoop;
-use crate::fair_queue::{Claim, FairQueue};
+use crate::fair_queue::{Claim, ClaimGuard, FairQueue};
 use crate::ingress::Proposal;
 
 /// Time between two scans for proposals to shed.
@@ -34,18 +34,6 @@ impl Proposals {
     /// True if a window has opened since the last step.
     pub(super) fn has_released(&self) -> bool {
         !self.released.lock().is_empty()
-    }
-}
-
-/// Releases a claim when it is dropped, however its proposal ends.
-pub(crate) struct ClaimGuard {
-    claim: Claim,
-    released: Arc<Mutex<Vec<Claim>>>,
-}
-
-impl Drop for ClaimGuard {
-    fn drop(&mut self) {
-        self.released.lock().push(self.claim);
     }
 }
 

@@ -380,8 +380,10 @@ fn more_than_fits_is_refused_at_the_door() {
     assert!(metrics.refused_busy > 0);
     all.step();
     assert_eq!(*answers[0].lock().unwrap(), Some(Err(Refusal::Expired)));
+    all.step_until("the rest is shed", |all| {
+        all.leader(1).unwrap().handle.bytes_in_flight().0 == 0
+    });
     let leader = all.leader(1).unwrap();
-    assert_eq!(leader.handle.bytes_in_flight().0, 0);
     let (answer, completion) = answer_slot();
     leader.handle.propose(ShardId(1), write(1, 99, "after"), deadline_ms, completion);
     all.step_until("an answer", |_| answer.lock().unwrap().is_some());

@@ -8,6 +8,8 @@
 //! A connection may hold as much as is left for all others. A single greedy one gets half of the budget, two get a
 //! third each, and something is always left for the next.
 
+mod coalesce;
+
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -26,9 +28,9 @@ use tokio::time::Sleep;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use super::Connections;
-use super::coalesce::WriteBuffer;
 use crate::error::Failure;
 use crate::metrics::RefusalMetrics;
+use coalesce::WriteBuffer;
 
 /// What an HTTP/2 client sends first: its preface and the header of its settings frame.
 const HTTP2_HANDSHAKE_BYTES: usize = 24 + 9;

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::AsyncWrite;
 
-use super::connection::HeldMemory;
+use super::HeldMemory;
 
 /// Most bytes that are buffered.
 const BUFFER_BYTES_MAX: usize = 32 * 1024;
