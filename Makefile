@@ -50,6 +50,7 @@ lint: setup ## Check formatting, clippy and documentation; warnings are errors
 	cargo clippy $(CARGO_SCOPE) --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_SCOPE) --no-deps
 
+release: export CARGO_PROFILE_RELEASE_DEBUG := line-tables-only
 release: setup ## Build the server and the CLI for deployment, without fail points
 	@$(CARGO) build --release --locked -p ledger -p ledger-cli --bins
 

@@ -22,7 +22,7 @@ FROM tools AS build
 COPY --from=rocksdb /root/.cache/inferadb-ledger/rocksdb /root/.cache/inferadb-ledger/rocksdb
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked -p ledger -p ledger-cli --bins \
+RUN CARGO_PROFILE_RELEASE_DEBUG=line-tables-only cargo build --release --locked -p ledger -p ledger-cli --bins \
     && deploy/programs.sh /target/release /image/usr/local/bin /debug
 
 FROM scratch AS debug

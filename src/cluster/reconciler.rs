@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity, ShardReplica};
 use ledger_shard::boot::{BootError, create_shard};
+use ledger_shard::system::entity::DATA_SHARDS_KEY;
 use ledger_shard::{
     BootstrapCluster, CreateShards, Founder, Replica, ReplicaBoot, Store, SystemCommand,
     SystemResult,
@@ -21,6 +22,7 @@ use ledger_types::{NodeId, ShardId};
 use tracing::{info, warn};
 
 use super::commands::propose_system;
+use super::redundancy::cluster_setting;
 use super::side_tasks::SideTasks;
 use super::{ClusterAccess, feature_level};
 use crate::config::Config;
@@ -242,31 +244,26 @@ impl Reconciler {
             system(&self.access, &SystemCommand::BootstrapCluster(found.clone())).await;
             return;
         }
-        // The setting applies only when the cluster is founded; later shards are created by operators.
-        if directory.shard_count() <= 1 {
-            self.create_shards().await;
-        }
+        self.create_first_shards().await;
         vaults::begin(vault_tasks, &self.access, directory);
     }
 
-    /// Creates the cluster's first data shards, as many per command as allowed.
-    async fn create_shards(&self) {
-        let (count, replication_factor) = (self.config.shards, self.replication_factor());
-        let command = SystemCommand::CreateShards(CreateShards { count, replication_factor });
-        loop {
-            match propose_system(&self.access.shards, &command).await {
-                Ok(SystemResult::ShardsReady { data_shards, created })
-                    if data_shards < u64::from(count) && !created.is_empty() => {}
-                Ok(SystemResult::Refused(refusal)) => {
-                    warn!(%refusal, "the first shards cannot be made");
-                    return;
-                }
-                Ok(_) => return,
-                Err(refusal) => {
-                    info!(?refusal, "the first shards are not made yet");
-                    return;
-                }
+    /// Creates the next of the shards with which the cluster was founded. Their number comes from the metadata, so that
+    /// any leader resumes after a timeout or an election. Later shards are created by operators.
+    async fn create_first_shards(&self) {
+        let count = cluster_setting(&self.access.reader, DATA_SHARDS_KEY).unwrap_or(0);
+        let Ok(count) = u32::try_from(count) else { return };
+        // One of the existing shards is `_system`.
+        if self.access.directory.copy.shard_count() > count as usize {
+            return;
+        }
+        let command = CreateShards { count, replication_factor: self.replication_factor() };
+        match propose_system(&self.access.shards, &SystemCommand::CreateShards(command)).await {
+            Ok(SystemResult::Refused(refusal)) => {
+                warn!(%refusal, "failed to create the first shards")
             }
+            Ok(_) => {}
+            Err(refusal) => info!(?refusal, "failed to create the first shards; retrying"),
         }
     }
 }

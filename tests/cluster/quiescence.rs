@@ -63,3 +63,10 @@ async fn quiesced_shards_send_no_heartbeats_fail_over_and_end_watches() {
     wait_block(&cluster.replicas()[victim], vaults[&4], 1).await;
     wait_quiesced(&cluster, &[0, 1, 2]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn founding_resumes_until_all_shards_exist_and_quiesce() {
+    // One more than a single command creates.
+    let cluster = Cluster::start_with(1, &[("LEDGER_SHARDS", "1025")]).await;
+    cluster.wait_metric(0, "ledger_groups_quiesced", |count| count == 1025.0).await;
+}
