@@ -198,6 +198,10 @@ impl Future for PendingWrite {
 }
 
 impl Entry {
+    fn is_cancelled(&self) -> bool {
+        self.when_dropped == WhenDropped::Cancel && self.reply.is_closed()
+    }
+
     fn finish(self, outcome: Result<CallAnswer<v1::WriteResponse>, ClientError>) {
         // The caller may have stopped waiting.
         let _ = self.reply.send(outcome);
@@ -225,7 +229,7 @@ impl PipelineState {
 
     /// Sends a write to the next node to try, if there is time left.
     fn dispatch(self: &Arc<Self>, mut entry: Entry) {
-        if entry.when_dropped == WhenDropped::Cancel && entry.reply.is_closed() {
+        if entry.is_cancelled() {
             return;
         }
         if self.links.lock().unary_until.is_some_and(|until| Instant::now() < until) {

@@ -173,9 +173,12 @@ impl EventLoop {
 
     fn take(&mut self, event: Event) {
         match event {
-            Event::Propose { claim, proposal } => {
-                self.open_for_leader(claim.shard);
-                self.proposals.push(claim, proposal, self.clock.monotonic_ms());
+            Event::Propose { shard, claim, proposal } => {
+                self.open_for_leader(shard);
+                match claim {
+                    Some(claim) => self.proposals.push(claim, proposal, self.clock.monotonic_ms()),
+                    None => self.propose(shard, proposal),
+                }
             }
             Event::Read { shard, deadline_ms, waiting } => {
                 self.open_for_leader(shard);

@@ -122,8 +122,11 @@ impl ShardHandle {
             });
         }
         let waiting = Waiter::new(completion, Refusal::OutcomeUnknown, permit);
-        let claim = Claim { shard, vault: checked.vault, cost: checked.cost };
-        self.send(Event::Propose { claim, proposal: Proposal { command, deadline_ms, waiting } });
+        // Moves, checkpoints and metadata must not wait behind a saturated vault's data.
+        let is_data = matches!(checked.kind, CommandKind::Write | CommandKind::RestoreBlocks);
+        let claim = is_data.then_some(Claim { shard, vault: checked.vault, cost: checked.cost });
+        let proposal = Proposal { command, deadline_ms, waiting };
+        self.send(Event::Propose { shard, claim, proposal });
     }
 
     /// True if this node leads the shard and its voters' disks have no room for a command.

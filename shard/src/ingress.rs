@@ -182,7 +182,9 @@ pub(crate) enum ExclusiveJob {
 /// outside has taken its bytes from a [`Gauge`] before.
 pub(crate) enum Event {
     Propose {
-        claim: Claim,
+        shard: ShardId,
+        /// `None` bypasses the admission windows.
+        claim: Option<Claim>,
         proposal: Proposal,
     },
     AwaitApplied {

@@ -1,6 +1,7 @@
 //! Writes. Each call draws one idempotency key, and every attempt of the call carries it.
 
 use ledger_proto::method;
+use ledger_types::limits::OPERATIONS_MAX;
 use ledger_types::{Operation, VaultRef};
 
 use super::Client;
@@ -19,9 +20,12 @@ impl Client {
         vault: VaultRef,
         operations: Vec<Operation>,
     ) -> Result<WriteAck, ClientError> {
+        // A node ends a stream at a message that it cannot decode, which would fail the other writes on it.
+        let may_stream = operations.len() <= OPERATIONS_MAX;
         let body = write_request(self.client_id(), vault, operations)?;
         let in_flight = self.writes.begin();
-        if in_flight.is_one_of_many()
+        if may_stream
+            && in_flight.is_one_of_many()
             && let Some(outcome) = self.writes.by_stream(&self.transport, vault, &body).await
         {
             return outcome;

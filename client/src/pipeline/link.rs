@@ -76,7 +76,7 @@ impl Link {
         let waiting = VecDeque::from([first]);
         let state = State { waiting, is_closed, ..State::default() };
         let link = Arc::new(Link { state: Mutex::new(state), woken: Notify::new() });
-        tokio::spawn(serve(link.clone(), shared, node));
+        tokio::spawn(serve(LinkGuard(link.clone()), shared, node));
         link
     }
 
@@ -174,6 +174,7 @@ impl Stream for Requests {
         if state.is_ending || state.stream != self.stream {
             return Poll::Ready(None);
         }
+        while state.waiting.pop_front_if(|entry| entry.is_cancelled()).is_some() {}
         let Some(entry) = state.waiting.pop_front() else {
             state.sender = Some(context.waker().clone());
             return Poll::Pending;
@@ -188,10 +189,21 @@ impl Stream for Requests {
     }
 }
 
+/// Ends a link when its task is dropped with its runtime. Otherwise writes from other runtimes would wait forever.
+struct LinkGuard(Arc<Link>);
+
+impl Drop for LinkGuard {
+    fn drop(&mut self) {
+        self.0.state.lock().is_over = true;
+        self.0.take_all();
+    }
+}
+
 /// Opens a stream whenever a write waits, and serves it until it ends.
-async fn serve(link: Arc<Link>, shared: Arc<PipelineState>, node: Arc<Node>) {
+async fn serve(guard: LinkGuard, shared: Arc<PipelineState>, node: Arc<Node>) {
+    let link = &guard.0;
     while link.has_work().await {
-        let ended = one_stream(&link, &shared, &node).await;
+        let ended = one_stream(link, &shared, &node).await;
         let (sent, waiting) = link.take_all();
         match ended {
             Ok(()) => {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ledger_shard_core::effects::{Input, Refusal};
+use ledger_types::ShardId;
 use parking_lot::Mutex;
 
 use super::EventLoop;
@@ -38,15 +39,20 @@ impl Proposals {
 }
 
 impl EventLoop {
+    /// Passes a proposal to the core with the next step.
+    pub(super) fn propose(&mut self, shard: ShardId, proposal: Proposal) {
+        let (Proposal { command, deadline_ms, waiting }, token) = (proposal, self.token());
+        self.writes.insert(token.0, waiting);
+        self.inputs.push(Input::Propose { shard, token, command, deadline_ms });
+    }
+
     /// Turns the proposals that fit into their windows into inputs, and sheds those that have waited too long.
     pub(super) fn admit_proposals(&mut self, now_ms: u64) {
         let Proposals { queue, released, .. } = &mut self.proposals;
         released.lock().drain(..).for_each(|claim| queue.release(claim));
-        for (claim, Proposal { command, deadline_ms, mut waiting }) in queue.admit() {
-            waiting.hold(ClaimGuard { claim, released: self.proposals.released.clone() });
-            let (shard, token) = (claim.shard, self.token());
-            self.writes.insert(token.0, waiting);
-            self.inputs.push(Input::Propose { shard, token, command, deadline_ms });
+        for (claim, mut proposal) in queue.admit() {
+            proposal.waiting.hold(ClaimGuard { claim, released: self.proposals.released.clone() });
+            self.propose(claim.shard, proposal);
         }
         if now_ms >= self.proposals.next_shed_ms {
             self.proposals.next_shed_ms = now_ms + SHED_INTERVAL_MS;

@@ -357,6 +357,16 @@ fn rows_of_others_are_durable_when_they_are_reported() {
 }
 
 #[test]
+fn control_command_overtakes_the_backlog_of_its_vault() {
+    let mut all = ScriptedCluster::start(new_root());
+    all.commit(1, &create_vault(1));
+    let backlog: Vec<_> = (0..3).map(|_| all.propose(1, large_write(1)).unwrap()).collect();
+    let control = all.propose(1, create_vault(1)).unwrap();
+    all.step_until("an answer", |_| control.lock().unwrap().is_some());
+    assert!(backlog.last().unwrap().lock().unwrap().is_none());
+}
+
+#[test]
 fn more_than_fits_is_refused_at_the_door() {
     let mut all = ScriptedCluster::start(new_root());
     all.commit(1, &create_vault(1));

@@ -42,6 +42,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Longest time from a stream's beginning to its first message.
 const BEGIN_TIME_MAX: Duration = Duration::from_millis(DEADLINE_MS_DEFAULT);
 
+/// Operations in flight from which no further chunk is read. Other writes to the vault queue behind them.
+const IN_FLIGHT_OPERATIONS_MAX: usize = 1000;
+
 type Chunks = Streaming<v1::ImportBulkRequest>;
 
 impl Api {
@@ -106,6 +109,7 @@ impl Api {
 struct InFlightChunk {
     number: u64,
     bytes: usize,
+    operations: usize,
     outcome: oneshot::Receiver<ProposeOutcome>,
     deadline: Deadline,
 }
@@ -154,7 +158,7 @@ impl Import {
         let mut heard = Instant::now();
         while self.api.slot.stage() < Stage::Draining {
             let rest = self.rests_until.saturating_duration_since(Instant::now());
-            let (rests, has_room) = (!rest.is_zero(), self.window.has_room());
+            let (rests, has_room) = (!rest.is_zero(), self.has_room());
             let pause = if rests { rest.min(POLL_INTERVAL) } else { POLL_INTERVAL };
             if rests || !self.in_flight.is_empty() {
                 // The client need not send anything in the meantime.
@@ -186,6 +190,11 @@ impl Import {
             }
         }
         Err(Failure::Draining)
+    }
+
+    fn has_room(&self) -> bool {
+        let operations: usize = self.in_flight.iter().map(|chunk| chunk.operations).sum();
+        self.window.has_room() && operations < IN_FLIGHT_OPERATIONS_MAX
     }
 
     /// Throttles an import to its namespace's rate instead of refusing it: the next chunk is read when this one is paid
@@ -227,7 +236,13 @@ impl Import {
         };
         let (call, body) = (self.call.until(deadline), command_body(&write));
         call.propose_then(self.owner, CommandKind::Write, &body, completed)?;
-        self.in_flight.push_back(InFlightChunk { number, bytes, outcome, deadline });
+        self.in_flight.push_back(InFlightChunk {
+            number,
+            bytes,
+            operations: count,
+            outcome,
+            deadline,
+        });
         self.window.take(bytes);
         self.next = number.saturating_add(1);
         Ok(count)
