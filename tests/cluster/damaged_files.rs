@@ -84,8 +84,17 @@ async fn a_flipped_bit_costs_one_replica_a_snapshot_and_ends_no_node() {
     for (victim, family) in [(0, "latest"), (1, "raft")] {
         cluster.servers[victim].kill();
         let data_dir = cluster.servers[victim].spec().data_dir.clone();
-        let flipped = flip(&data_dir, family, &value(vaults[0], 20));
-        assert!(flipped > 0, "nothing of {family} is in files");
+        let mut attempts = 0..20;
+        // An idle shard truncates its log, so the entry may have been gone before the flush.
+        while flip(&data_dir, family, &value(vaults[0], 20)) == 0 {
+            assert!(attempts.next().is_some(), "nothing of {family} is in files");
+            cluster.resume(victim).await;
+            write(&client, vaults[0], 20, value(vaults[0], 20)).await;
+            assert_alike(&cluster, &vaults[..1]).await;
+            cluster.servers[victim].kill();
+            cluster.resume(victim).await;
+            cluster.servers[victim].kill();
+        }
         cluster.resume(victim).await;
         let process = cluster.servers[victim].process_id();
         for &vault in &vaults {
