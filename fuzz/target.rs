@@ -1,4 +1,4 @@
-//! Every fuzz target. The one of a binary has its name; what it checks is in `fuzz/bodies/`.
+//! Entry point shared by all fuzz targets. The binary's name selects the body in `fuzz/bodies/`.
 
 #![no_main]
 

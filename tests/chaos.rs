@@ -1,7 +1,7 @@
-//! Real server processes under faults, and checkers of what clients observed.
+//! Chaos tests in the style of Jepsen: run real server processes under faults, and check the history that clients saw.
 //!
-//! Owns the faults, the load and the result. These tests change only two things inside a server: fail points (slow
-//! disk, clock, sabotage) and the addresses of its peers. Both exist only in builds with the feature `failpoints`.
+//! The tests change only two things inside a server: fail points (slow disk, clock, deliberate bugs) and the addresses
+//! at which it dials its peers. Both require the `failpoints` feature.
 
 mod chain;
 mod checks;

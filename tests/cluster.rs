@@ -1,6 +1,6 @@
-//! Black-box tests of the product: real processes on loopback, called over the network and killed for real.
+//! Black-box tests that run real server processes on loopback, call them over the network, and kill them.
 //!
-//! Nothing here reaches into a process; a test knows only what a user could know.
+//! The tests observe only what a user could observe.
 
 mod access;
 mod alike;

@@ -1,4 +1,4 @@
-//! An import into a new vault, then lists of the relationships of single resources.
+//! Benchmarks a bulk import into a new vault, then listing the relationships of one resource.
 
 use std::time::{Duration, Instant};
 
@@ -20,12 +20,12 @@ const CHUNK: u64 = 1_000;
 const PROGRESS: u64 = 100_000;
 /// Measured lists of each kind, after as many for warm-up.
 const LISTS: u64 = 300;
-/// Scatters numbers. Odd, so that no two numbers below a power of two collide.
+/// Multiplier that scatters sequential numbers. It is odd, so it is a bijection modulo any power of two.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 pub(crate) async fn measure(client: &Client, relationships: u64) -> Result<(), Failure> {
     if relationships < PER_RESOURCE || !relationships.is_multiple_of(PER_RESOURCE) {
-        return Err(format!("the relationships must be a multiple of {PER_RESOURCE}").into());
+        return Err(format!("the number of relationships must be a multiple of {PER_RESOURCE}").into());
     }
     let namespace = client.ensure_namespace("lists").await?;
     let (vault, _) = client.create_vault(namespace).await?;
@@ -50,7 +50,7 @@ pub(crate) async fn measure(client: &Client, relationships: u64) -> Result<(), F
     Ok(())
 }
 
-/// Each resource gets its relationships in transactions far apart, like real grants.
+/// Spreads each resource's relationships over distant transactions, as real grants would be.
 async fn import(client: &Client, vault: VaultRef, relationships: u64) -> Result<(), Failure> {
     let resources = relationships / PER_RESOURCE;
     let mut import = client.import(vault, "lists").await?;
@@ -92,7 +92,7 @@ async fn list(
     let took = began.elapsed();
     let found = page.map_or(0, |page| page.items.len());
     if found as u64 != PER_RESOURCE {
-        return Err(format!("a list brought {found} relationships").into());
+        return Err(format!("list returned an unexpected number of relationships: {found}").into());
     }
     Ok(took)
 }

@@ -1,5 +1,5 @@
-//! Measurements on a running cluster that no workload of `ledger-cli` covers: an import into one vault, lists of a
-//! resource's relationships in it, and the cost of idle watches.
+//! Benchmarks that run against an existing cluster and that no `ledger-cli` workload covers: bulk import into one
+//! vault, listing a resource's relationships, and the cost of idle watches.
 //!
 //! ```text
 //! clients ADDRESSES lists [RELATIONSHIPS]
@@ -18,7 +18,7 @@ use std::process::ExitCode;
 
 use ledger_client::{Client, ClientConfig};
 
-/// Any error that ends a measurement.
+/// Any error that aborts a benchmark.
 type Failure = Box<dyn Error>;
 
 const USAGE: &str =

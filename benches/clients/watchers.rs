@@ -1,4 +1,4 @@
-//! Watches of changes on vaults without writes: the CPU time of the servers with and without them.
+//! Measures the servers' CPU usage with and without idle change watches.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::Failure;
 const VAULTS: usize = 16;
 /// How long CPU time is measured.
 const TIME: Duration = Duration::from_secs(30);
-/// Pause before a measurement, for work at startup to finish.
+/// Delay before a measurement, so that startup work can finish.
 const CALM: Duration = Duration::from_secs(5);
 
 pub(crate) async fn measure(
@@ -47,14 +47,14 @@ pub(crate) async fn measure(
     }
     for _ in 0..count {
         tokio::select! {
-            heartbeat = began.recv() => heartbeat.ok_or("no watch is left")?,
+            heartbeat = began.recv() => heartbeat.ok_or("all watches ended before their first heartbeat")?,
             Some(ended) = watches.join_next() => return Err(ended?.into()),
         }
     }
     tokio::time::sleep(CALM).await;
     let with = share(processes).await?;
     if watches.len() != count {
-        return Err(format!("only {} of {count} watches are left", watches.len()).into());
+        return Err(format!("only {} of {count} watches are still running", watches.len()).into());
     }
     println!("servers without watches: {:.2} % of a core", before * 100.0);
     println!("servers with {count} idle watches: {:.2} % of a core", with * 100.0);
@@ -75,7 +75,7 @@ fn cpu(processes: &[u32]) -> Result<Duration, Failure> {
     for process in processes {
         for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
             let text = std::fs::read_to_string(thread?.path().join("schedstat"))?;
-            let ran = text.split(' ').next().ok_or("an empty schedstat")?;
+            let ran = text.split(' ').next().ok_or("schedstat is empty")?;
             sum += Duration::from_nanos(ran.parse()?);
         }
     }

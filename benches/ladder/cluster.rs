@@ -1,6 +1,6 @@
-//! Rungs (b) to (e): three nodes in this process, each with its own store and driver.
+//! Rungs (b) to (e): three in-process nodes, each with its own store and driver.
 //!
-//! Owns the in-process network and a closed loop of proposals. Must never access a driver's internals.
+//! Proposals are issued in a closed loop over an in-process network, using only the drivers' public API.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -55,7 +55,7 @@ impl Outbox for DirectNetwork {
         }
         for (node, batch) in by_node {
             let handle = &handles[usize::try_from(node.0 - 1).expect("small")];
-            // The first replica of each node has the node's number.
+            // A node's first replica has the same ID as the node.
             handle.message(NodeId(batch[0].from.0), batch);
         }
     }
@@ -143,7 +143,7 @@ impl Cluster {
         }
     }
 
-    /// Keeps `in_flight` proposals in progress for this time.
+    /// Keeps `in_flight` proposals in flight for `time`.
     pub(crate) fn run(&mut self, time: Duration, in_flight: usize, work: Work) -> Cost {
         let leaders: Vec<ShardHandle> = (0..VAULTS)
             .map(|vault| {
@@ -174,7 +174,7 @@ impl Cluster {
             waiting -= 1;
             // A leader change during the run rejects some proposals; they do not count.
             if let Ok(applied) = outcome {
-                assert!(expected(work, &applied.result), "unexpected answer {:?}", applied.result);
+                assert!(expected(work, &applied.result), "unexpected result {:?}", applied.result);
                 finished += 1;
             }
         }

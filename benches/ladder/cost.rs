@@ -1,6 +1,4 @@
-//! CPU time and context switches of this process during a measurement.
-//!
-//! Owns the arithmetic. Must never measure wall time as if it were CPU time.
+//! Measures the CPU time and context switches of this process. Wall time is used only for throughput.
 
 use std::time::{Duration, Instant};
 

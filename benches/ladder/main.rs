@@ -1,4 +1,4 @@
-//! The ladder: the cost of one write, step by step, measured on the product's own interfaces.
+//! The ladder benchmark: breaks down the cost of a write by adding one layer per rung.
 //!
 //! Rungs: (a) an empty RPC; (b) three nodes, Raft and fsync, with commands that apply rejects; (c) only the rows of
 //! real writes; (d) the whole write: rows, tree, block and session; (e) the same for a relationship, which has two

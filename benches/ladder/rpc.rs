@@ -1,6 +1,6 @@
-//! Rung (a): an empty unary call over loopback, with client and server in this process.
+//! Rung (a): an empty unary RPC over loopback, with client and server in this process.
 //!
-//! Owns a server whose `Check` returns an empty response. Must never do work in the handler.
+//! The handler does no work, so this measures gRPC overhead only.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,6 +1,7 @@
-//! The chains of each replica, read block by block from genesis once the cluster is quiet.
+//! Reads each replica's block chain from genesis after the workload has stopped, and checks that adjacent blocks link
+//! up.
 //!
-//! Owns the reading and the comparison of neighboring blocks. `checks` compares them with what clients observed.
+//! `checks` compares the chains with the client history.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,10 +18,10 @@ use tokio::task::JoinSet;
 
 /// Concurrent block requests.
 const IN_FLIGHT_MAX: usize = 32;
-/// Longest time for one block.
+/// Timeout for reading one block.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// A vault's chain as one replica has it.
+/// A vault's chain as stored on one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Chain {
     /// Headers and transactions, from genesis on.
@@ -67,7 +68,7 @@ impl Chain {
         writes
     }
 
-    /// Places where the chain is broken: a gap in the heights, a wrong previous hash, or a time that goes back.
+    /// Describes each break in the chain: a gap in the heights, a wrong previous hash, or a decreasing timestamp.
     pub(crate) fn breaks(&self) -> Vec<String> {
         let mut breaks = Vec::new();
         for (number, (header, transactions)) in self.blocks.iter().enumerate() {
@@ -109,9 +110,9 @@ async fn read_block(
     };
     let mut reads = ReadServiceClient::new(replica.channel()).max_decoding_message_size(64 << 20);
     let answer = tokio::time::timeout(ANSWER_MAX, reads.get_block(request)).await;
-    let answer = answer.map_err(|_| failed("no answer in time".to_owned()))?;
+    let answer = answer.map_err(|_| failed("timed out".to_owned()))?;
     let answer = answer.map_err(|status| failed(status.to_string()))?;
-    let found = answer.into_inner().block.ok_or_else(|| failed("there is none".to_owned()))?;
+    let found = answer.into_inner().block.ok_or_else(|| failed("block not found".to_owned()))?;
     let header = found.header.as_ref().and_then(|header| block::header(header).ok());
     let header = header.ok_or_else(|| failed("a malformed header".to_owned()))?;
     if (header.vault, header.height) != (vault, height) {
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_has_no_breaks_and_each_kind_of_break_is_found() {
+    fn chain_check_finds_each_kind_of_break() {
         assert_eq!(chain(4).breaks(), [""; 0]);
         let mut other_block = chain(4);
         other_block.blocks[1].0.state_root = Digest([1; 32]);

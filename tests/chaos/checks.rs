@@ -1,6 +1,4 @@
-//! The result of a round: runs every check over everything that was recorded.
-//!
-//! Owns the list of checks. The checks themselves are in the crate `ledger-history`.
+//! Runs all checks on the history recorded in a round. The checkers are in the `ledger-history` crate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +14,7 @@ use super::chain::Chain;
 use super::recorder::Recorder;
 use super::witnesses::{WATCH_FROM, watcher_name};
 
-/// Longest time until a replica has listed all entities of a vault.
+/// Timeout for listing all entities of a vault on one replica.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 /// A round with fewer acknowledged writes proves nothing.
 const ACKNOWLEDGED_MIN: u64 = 100;
@@ -24,19 +22,19 @@ const ACKNOWLEDGED_MIN: u64 = 100;
 /// The newest block of each vault, and the replicas that have it.
 pub(crate) type Copies = BTreeMap<VaultRef, (Tip, Vec<Replica>)>;
 
-/// Runs all checks, reports violations to the recorder, and returns what was checked and how much of it.
+/// Runs all checks and reports violations to the recorder. Returns the name and item count of each check.
 pub(crate) async fn check(recorder: &Recorder, copies: &Copies) -> Vec<(&'static str, u64)> {
     let operations = recorder.records.lock().operations.clone();
-    let mut checks = vec![("operations in one order per key", operations.len() as u64)];
+    let mut checks = vec![("operations checked for linearizability", operations.len() as u64)];
     for finding in linearizable(&operations, CONFIGURATIONS_MAX_DEFAULT) {
         recorder.violation(finding.to_string());
     }
     let written = |one: &&Operation| matches!(one.outcome, Outcome::Done { .. });
     let done = operations.iter().filter(written).count() as u64;
     if done < ACKNOWLEDGED_MIN {
-        recorder.violation(format!("only {done} operations were answered: this shows nothing"));
+        recorder.violation(format!("only {done} operations completed, too few for a meaningful check"));
     }
-    recorder.note("the order of operations is checked");
+    recorder.note("checked linearizability");
     let mut blocks_read = 0;
     for (&vault, (tip, replicas)) in copies {
         for replica in replicas {
@@ -46,7 +44,7 @@ pub(crate) async fn check(recorder: &Recorder, copies: &Copies) -> Vec<(&'static
     }
     checks.push(("blocks read back", blocks_read));
     checks.extend(check_sights(recorder, copies));
-    checks.push(("entities alike", check_entities(recorder, copies).await));
+    checks.push(("entities compared", check_entities(recorder, copies).await));
     checks
 }
 
@@ -72,7 +70,7 @@ async fn check_chain(
     }
 }
 
-/// Checks that everybody saw the same blocks, and that watchers saw all of them.
+/// Checks that all observers saw the same blocks, and that watchers missed none.
 fn check_sights(recorder: &Recorder, copies: &Copies) -> Vec<(&'static str, u64)> {
     let blocks = recorder.records.lock().blocks.clone();
     let mut agreement = Agreement::new();
@@ -109,7 +107,7 @@ async fn check_entities(recorder: &Recorder, copies: &Copies) -> u64 {
             match &expected {
                 None => expected = Some(held),
                 Some(expected) if *expected == held => {}
-                Some(_) => recorder.violation(format!("{replica} holds other entities of {vault}")),
+                Some(_) => recorder.violation(format!("entities of {vault} differ on {replica}")),
             }
         }
     }

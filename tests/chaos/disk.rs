@@ -1,7 +1,7 @@
-//! A node's disk that can be filled and lose power: a file system in a file.
+//! A loop-mounted file system for injecting full disks and power loss.
 //!
-//! Owns the file and the mount. Needs permission to mount; without it, or without the programs, disk faults are skipped
-//! and the reason is printed.
+//! Requires permission to mount. If that or a required tool is missing, disk faults are skipped and the reason is
+//! printed.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -27,7 +27,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Why this machine cannot provide such disks, if so. Tries to create one.
+    /// Tries to create a disk. Returns the reason if this machine does not support it.
     pub(crate) fn missing() -> Option<String> {
         if !rustix::process::geteuid().is_root() {
             return Some("only root may mount".to_owned());
@@ -63,7 +63,7 @@ impl Disk {
         run(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.directory))
     }
 
-    /// Unmounts the disk. Nothing may use it any more.
+    /// Unmounts the disk, which must no longer be in use.
     pub(crate) fn unmount(&self) -> io::Result<()> {
         run(Command::new("umount").arg(&self.directory))
     }
@@ -102,7 +102,8 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Not mounted after a power cut. Lazy, because a process may have just been killed.
+        // Fails if already unmounted after a power cut. The unmount is lazy because a killed process may still hold
+        // files.
         let _ = Command::new("umount").args(["--quiet", "--lazy"]).arg(&self.directory).output();
     }
 }
@@ -128,9 +129,9 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_was_freed_has_room_after_a_power_cut_too() {
+    fn disk_stays_free_after_power_cut() {
         if let Some(why) = Disk::missing() {
-            show(format_args!("a disk that was freed is not tried: {why}"));
+            show(format_args!("skipping the disk test: {why}"));
             return;
         }
         let folder = tempfile::tempdir().unwrap();

@@ -1,7 +1,7 @@
-//! Nodes and shards that come and go during a round.
+//! Adds and removes nodes and shards during a round.
 //!
-//! Owns which of these changes the cluster promises to survive now, and their end: after the faults, whoever was to
-//! leave has left. Must never take a refusal for a fault: while nodes are down, many changes are refused.
+//! Starts only changes that the cluster guarantees to survive in its current state, and checks after the faults that
+//! every decommissioned node has left. A rejected change is not a violation: many are rejected while nodes are down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,19 +20,19 @@ use super::nodes::{Health, NODES, Nodes};
 use super::recorder::Recorder;
 use super::shard_changes::change;
 
-/// Timeout of a call while faults happen.
+/// Request timeout while faults are injected.
 const CALL_MAX: Duration = Duration::from_secs(3);
-/// Timeout of a change of shards.
+/// Timeout for a shard change.
 const LONG_CALL_MAX: Duration = Duration::from_secs(20);
-/// Longest time after the faults until everybody has left who was to leave, and no shard changes.
+/// Timeout, after the faults, for decommissioned nodes to leave and replica changes to finish.
 const SETTLED_MAX: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Looks in a row at which no shard may change: the planner may have proposed something just before it was stopped.
+/// Consecutive polls that must show no replica change. The planner may have proposed one just before it was stopped.
 const QUIET_LOOKS: u32 = 3;
 /// The fail point that stops the planner.
 const PLANNER_POINT: &str = "planner::propose";
 
-/// What can be asked of the cluster about a node.
+/// An operator request concerning a node.
 #[derive(Clone, Copy, Debug)]
 enum Wish {
     Decommission,
@@ -44,11 +44,11 @@ enum Wish {
 pub(crate) struct Elasticity {
     client: Client,
     recorder: Arc<Recorder>,
-    /// Changes of shards under way.
+    /// Shard changes in progress.
     tasks: JoinSet<()>,
-    /// Nodes that ended for good and are still members.
+    /// Nodes that were shut down permanently but are still members.
     lost: BTreeSet<usize>,
-    /// Nodes that were drained and not taken back yet.
+    /// Nodes that are currently drained.
     drained: BTreeSet<usize>,
 }
 
@@ -66,13 +66,13 @@ impl Elasticity {
         staying
     }
 
-    /// A place for another node. That of a lost one is free once the cluster has removed it.
+    /// A free slot for a new node. A lost node's slot becomes free once the cluster has removed it.
     fn free_place(&self, nodes: &Nodes) -> Option<usize> {
         let absent = nodes.in_health(Health::Absent);
         absent.into_iter().find(|place| !self.lost.contains(place))
     }
 
-    /// True if the change may begin now. Others may at any time.
+    /// Whether a change of this kind is safe to start now. Always true for kinds that do not change membership.
     pub(crate) fn may(&self, nodes: &Nodes, kind: Kind) -> bool {
         let staying = self.staying(nodes).len();
         let has_surplus = self.lost.is_empty() && staying > NODES;
@@ -84,7 +84,7 @@ impl Elasticity {
         }
     }
 
-    /// The node that the change is about: this one, if that is possible.
+    /// The node to apply the change to: `wanted` if it is eligible.
     pub(crate) fn place_for(&self, nodes: &Nodes, kind: Kind, wanted: usize) -> usize {
         match kind {
             Kind::Join => self.free_place(nodes).expect("it may begin"),
@@ -96,7 +96,7 @@ impl Elasticity {
         }
     }
 
-    /// Begins a change; it goes on by itself.
+    /// Starts a change, which continues in the background.
     pub(crate) async fn begin(
         &mut self,
         nodes: &mut Nodes,
@@ -105,7 +105,7 @@ impl Elasticity {
     ) {
         match kind {
             Kind::Join => {
-                // The store of a node that has left begins anew.
+                // A node that has left must be able to rejoin with or without its old data.
                 if random.random() {
                     nodes.delete_data(place);
                 }
@@ -121,7 +121,7 @@ impl Elasticity {
                     self.lost.insert(place);
                 }
                 Err(error) => {
-                    self.recorder.violation(format!("no node may be lost for long: {error}"));
+                    self.recorder.violation(format!("nodes did not become ready before a node loss: {error}"));
                 }
             },
             Kind::Drain => {
@@ -142,11 +142,11 @@ impl Elasticity {
         }
     }
 
-    /// Asks for a change of a node, and returns whether that was accepted.
+    /// Sends an operator request for a node. Returns whether it was accepted.
     async fn ask(&self, place: usize, wish: Wish) -> bool {
         let asked = async {
             let listed = self.client.list_nodes(false).await.map_err(|error| error.to_string())?;
-            let node = member(&listed.nodes, place).ok_or("it is no member")?;
+            let node = member(&listed.nodes, place).ok_or("node is not a member")?;
             let node = [NodeId(node.node_id)];
             let plan = match wish {
                 Wish::Decommission => self.client.decommission_nodes(&node, false).await,
@@ -162,8 +162,8 @@ impl Elasticity {
         refusal.is_none()
     }
 
-    /// Waits until all changes have ended, stops the planner, and returns the replicas of each vault. The planner works
-    /// again after [`Elasticity::release`].
+    /// Waits for all changes to finish, stops the planner, and returns the replicas of each vault. The planner resumes
+    /// after [`Elasticity::release`].
     pub(crate) async fn settle(
         &mut self,
         nodes: &mut Nodes,
@@ -175,12 +175,12 @@ impl Elasticity {
         let (begun, recorder, mut noted) = (Instant::now(), self.recorder.clone(), String::new());
         let mut is_late = |why: &str| {
             if noted != why {
-                recorder.note(&format!("waits: {why}"));
+                recorder.note(&format!("waiting: {why}"));
                 noted = why.to_owned();
             }
             let is_late = begun.elapsed() > SETTLED_MAX;
             if is_late {
-                recorder.violation(format!("changes do not end after the faults: {why}"));
+                recorder.violation(format!("changes did not finish after the faults: {why}"));
             }
             is_late
         };
@@ -209,7 +209,7 @@ impl Elasticity {
         }
     }
 
-    /// Lets the planner work again.
+    /// Resumes the planner.
     pub(crate) async fn release(&self, nodes: &mut Nodes) {
         for place in nodes.members() {
             if nodes.has_point(place, PLANNER_POINT) {
@@ -218,13 +218,13 @@ impl Elasticity {
         }
     }
 
-    /// Takes drained nodes back, and decommissions those that are to leave or are lost, again if that was refused. The
-    /// error names one that is still there.
+    /// Undrains drained nodes, and decommissions leaving and lost nodes, retrying earlier rejections. The error names a
+    /// node that has not left yet.
     async fn let_go(&mut self, nodes: &mut Nodes) -> Result<(), String> {
         for place in self.drained.clone() {
             self.take_back(place).await;
             if self.drained.contains(&place) {
-                return Err(format!("node {place} cannot be taken back"));
+                return Err(format!("failed to undrain node {place}"));
             }
         }
         let listed = self.client.list_nodes(false).await.map_err(|error| error.to_string())?.nodes;
@@ -254,7 +254,7 @@ impl Elasticity {
         Ok(())
     }
 
-    /// The replicas of each vault. The error says what still changes.
+    /// The replicas of each vault. The error describes a change that is still in progress.
     async fn holders(
         &self,
         nodes: &Nodes,
@@ -278,13 +278,13 @@ impl Elasticity {
             holders.extend(wanted.map(|vault| (vault, own.clone())));
         }
         match vaults.iter().find(|vault| holders.get(vault).is_none_or(|own| own.len() != NODES)) {
-            Some(vault) => Err(format!("vault {vault} has not {NODES} replicas")),
+            Some(vault) => Err(format!("vault {vault} does not have {NODES} replicas")),
             None => Ok(holders),
         }
     }
 }
 
-/// The member at a place: nodes have the names of their places.
+/// The member in a slot. Nodes are named after their slot numbers.
 fn member(listed: &[v1::OperatedNode], place: usize) -> Option<&v1::OperatedNode> {
     listed.iter().find(|node| node.name == place.to_string())
 }

@@ -1,7 +1,7 @@
-//! Faults drawn from a seed, one at a time or two at once, and their repair.
+//! The fault injector (Jepsen's "nemesis"): injects one or two random faults at a time, then heals them.
 //!
-//! Owns which node gets which fault for how long, and the log of it. Victims depend on who leads at that moment, so a
-//! seed determines the kinds, times and random draws, not the victims.
+//! Victims depend on the current leaders, so a seed determines the kinds, durations and random choices of faults, but
+//! not their victims.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use super::retries::{DATA_SHARDS, STEPS_MS, step_between_attempts};
 
 /// Shards whose leaders may be chosen as victims: `_system` and the data shards.
 const SHARDS: std::ops::RangeInclusive<u64> = 0..=3;
-/// Percentage of victims that are chosen because they lead.
+/// Percentage of faults that target a leader.
 const LEADERS_PERCENT: u32 = 60;
 /// Percentage of faults that get a second one at the same time, in a mix that overlaps.
 const OVERLAPS_PERCENT: u32 = 40;
-/// Pause between the end of a fault and the next one.
+/// Range of the delay between the end of a fault and the next one.
 const PAUSE_MS: (u64, u64) = (50, 700);
 /// How often a flapping node is disconnected.
 const FLAPS: u64 = 6;
@@ -47,19 +47,19 @@ pub(crate) struct Faults {
     recorder: Arc<Recorder>,
     client: Client,
     lasting: Vec<LastingFault>,
-    /// Nodes and shards that come and go.
+    /// Membership and shard changes.
     pub(crate) elasticity: Elasticity,
-    /// Nodes whose process may exit once by itself, because their disk was full.
+    /// Nodes whose process may exit once without causing a violation, because their disk was full.
     excused: BTreeSet<usize>,
-    /// No fault lasts longer.
+    /// Upper bound on the duration of a fault.
     lasts_max: Duration,
-    /// When a clock stepped while writes were about to be sent again.
+    /// Times of the clock steps that were injected just before clients retried their writes.
     pub(crate) steps_ns: Vec<u64>,
     pub(crate) counts: BTreeMap<Kind, u32>,
 }
 
 impl Faults {
-    /// Faults of a mix. The client is used to find leaders.
+    /// Creates an injector for a mix. The client is used to find leaders.
     pub(crate) fn new(
         mix: &'static Mix,
         random: StdRng,
@@ -80,13 +80,13 @@ impl Faults {
         }
     }
 
-    /// The same, none of which lasts longer than this.
+    /// Limits the duration of each fault.
     pub(crate) fn of_at_most(self, lasts_max: Duration) -> Faults {
         Faults { lasts_max, ..self }
     }
 
-    /// Executes faults for this time, or one of each kind if there is none. On return all of them are repaired, but
-    /// processes may still be starting.
+    /// Injects faults for `time`, or one of each kind if it is `None`. All faults are healed on return, but processes
+    /// may still be starting.
     pub(crate) async fn run(&mut self, nodes: &mut Nodes, time: Option<Duration>) {
         let end = time.map(|time| self.recorder.elapsed() + time);
         while end.is_none_or(|end| self.recorder.elapsed() < end) {
@@ -103,7 +103,8 @@ impl Faults {
         }
     }
 
-    /// Starts a fault that can overlap with those in progress, and returns its duration. `is_once`: no kind comes again.
+    /// Starts a fault that may overlap with the active ones, and returns its duration. With `is_once`, no kind is
+    /// repeated.
     async fn begin(&mut self, nodes: &mut Nodes, is_once: bool) -> Option<Duration> {
         let busy: Vec<Kind> = self.lasting.iter().map(|one| one.kind).collect();
         let may = |kind: Kind| {
@@ -129,11 +130,11 @@ impl Faults {
             Kind::Kill | Kind::KillAll | Kind::PowerCut | Kind::ReplaceDisk => (50, 1_500),
             Kind::Restart => (0, 200),
             Kind::FullDisk | Kind::FullDisks => (1_500, 4_500),
-            // Until the clients have tried again.
+            // Long enough for the clients to retry.
             Kind::RetriedStep => (1_000, 2_500),
             Kind::Flap => (300, 1_200),
             Kind::Drain | Kind::Lose => (1_000, 5_000),
-            // They go on by themselves, and the next fault meets them.
+            // These changes continue in the background and overlap with the next fault.
             kind if kind.is_elastic() => (10, 500),
             // Half of the faults end before an election, half after it.
             _ if self.random.random() => (20, 400),
@@ -165,14 +166,14 @@ impl Faults {
             }
             Kind::Restart => {
                 if let Err(error) = nodes.stop(victim).await {
-                    self.recorder.violation(format!("a node does not end well: {error}"));
+                    self.recorder.violation(format!("node did not shut down cleanly: {error}"));
                 }
             }
             Kind::ReplaceDisk => match nodes.wait_ready().await {
                 // Like an orchestrator, which checks nothing but readiness.
                 Ok(()) => nodes.wipe(victim),
                 Err(error) => {
-                    self.recorder.violation(format!("no disk may be replaced for long: {error}"));
+                    self.recorder.violation(format!("nodes did not become ready before a disk replacement: {error}"));
                 }
             },
             Kind::Pause => nodes.pause(victim, true),
@@ -235,7 +236,7 @@ impl Faults {
             self.note(format!("end of {kind:?} of node {victim}"));
             match kind {
                 Kind::FullDisk => {
-                    // A failed write ends a process on purpose, now or a little later.
+                    // A failed write makes the process exit by design, possibly a little later.
                     self.excused.insert(victim);
                     nodes.free_disk(victim);
                 }
@@ -268,7 +269,7 @@ impl Faults {
         for number in 0..nodes.places() {
             if let Some(how) = nodes.has_ended(number).await {
                 if self.excused.remove(&number) {
-                    self.recorder.count("ended on a full disk");
+                    self.recorder.count("exits on a full disk");
                 } else {
                     self.recorder.violation(how);
                 }
@@ -282,7 +283,7 @@ impl Faults {
     }
 }
 
-/// What happens to the bytes from one node to another; `None` for faults outside the network.
+/// The effect of a fault on traffic from one node to another; `None` if it is not a network fault.
 fn flow(kind: Kind, victim: usize, (from, to): (usize, usize), shape: Shape) -> Option<Flow> {
     let meets = |harmed: bool, flow: Flow| Some(if harmed { flow } else { Flow::Pass });
     let touches = from == victim || to == victim;
@@ -302,7 +303,7 @@ fn flow(kind: Kind, victim: usize, (from, to): (usize, usize), shape: Shape) -> 
     }
 }
 
-/// True for two faults of the same thing.
+/// Whether two faults affect the same resource.
 fn is_same(one: Kind, other: Kind) -> bool {
     let is_of_disks = |kind| matches!(kind, Kind::FullDisk | Kind::FullDisks);
     one == other
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn each_cut_stops_its_own_directions() {
+    fn partitions_block_the_expected_directions() {
         assert_eq!(stopped(Kind::Isolate, 1), [(0, 1), (1, 0), (1, 2), (2, 1)]);
         assert_eq!(stopped(Kind::Mute, 1), [(1, 0), (1, 2)]);
         assert_eq!(stopped(Kind::Deafen, 1), [(0, 1), (2, 1)]);

@@ -1,8 +1,7 @@
-//! Vaults that change their shard over and over while clients write, under kills and partitions: some times in every
-//! test run, and as often as wanted with `cargo xtask hand-over`.
+//! Repeatedly moves vaults between shards while clients write, under kills and partitions.
 //!
-//! Owns the writers, the faults and the rounds. `pauses` tells how long writes wait during a hand-over, and `checks`
-//! decides on what they and the observers saw.
+//! A normal test run makes a few moves; `cargo xtask hand-over` makes any number. `pauses` measures how long writes
+//! stall during a move, and `checks` verifies the recorded history.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -37,30 +36,30 @@ use super::soak::{must_be_clean, seed};
 use super::witnesses::Witnesses;
 use super::workload::{Load, sdk_client};
 
-/// Hand-overs in a normal test run.
+/// Number of moves in a normal test run.
 const TEST_COUNT: usize = 30;
-/// Hand-overs between two faults. The next ones happen during the fault, as far as it lets them.
+/// Number of moves between two faults. Moves continue during a fault if it allows them.
 const MOVES_BETWEEN_FAULTS: usize = 10;
-/// Most hand-overs with the same vaults. A node that was away gets a snapshot of all that they ever had, and every
-/// check reads that, so a long run would get slower and slower.
+/// Maximum moves of the same vaults. A node that was down receives a snapshot of their whole history, and every check
+/// reads it, so without a limit a long run would keep slowing down.
 const ROUND_MAX: usize = 100;
-/// The vaults, which move together.
+/// Number of vaults. They are moved together.
 const VAULTS: usize = 2;
-/// The shards between which they move. All are on the same nodes.
+/// The shards that the vaults move between. Both are on the same nodes.
 const SHARDS: [ShardId; 2] = [ShardId(1), ShardId(2)];
-/// The shard that has the vaults of rounds that are over, so that they are in no snapshot of the others.
+/// The shard that holds the vaults of finished rounds, which keeps them out of the other shards' snapshots.
 const RESTING_SHARD: ShardId = ShardId(3);
-/// Longest time for a write, over all faults; and longest time in which no vault can move.
+/// Timeout for a write, across faults, and for a successful move.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// So short that it is over after one fault.
+/// A duration short enough that only one fault is injected.
 const ONE_FAULT: Duration = Duration::from_millis(1);
-/// The longest fault, in which others are elected. Every node takes part in a hand-over, so none is made meanwhile, and
-/// a longer one would only be waited for.
+/// Maximum duration of a fault; long enough for an election. A move needs every node, so a longer fault would only
+/// delay the test.
 const FAULT_MAX: Duration = Duration::from_secs(1);
-/// Seconds until entities expire that the cluster itself removes.
+/// TTL in seconds of the entities that the cluster removes by expiry.
 const LIFE_S: u64 = 2;
-/// Environment variable with the number of hand-overs of the long test.
+/// Environment variable with the number of moves in the soak test.
 const COUNT_VARIABLE: &str = "LEDGER_HAND_OVERS";
 
 static MIX: Mix = Mix {
@@ -78,18 +77,18 @@ static MIX: Mix = Mix {
     overlaps: false,
 };
 
-/// How the cluster recognizes a transaction that it gets twice.
+/// How the cluster deduplicates a retried transaction.
 #[derive(Clone, Copy, Debug)]
 enum Contract {
     /// By an idempotency key.
     Key,
     /// By a sequence number.
     Sequence,
-    /// By neither: the entities expire, and the cluster's own transactions remove them.
+    /// Also writes expiring entities, so that the cluster issues its own transactions, which have no deduplication.
     Neither,
 }
 
-/// A client that sends the next write when the last one is answered.
+/// A closed-loop writer: sends the next write when the previous one completes.
 struct Writer {
     client: Client,
     recorder: Arc<Recorder>,
@@ -114,7 +113,7 @@ impl Writer {
                 Ok(ack) => {
                     Outcome::Done { returned_ns, answer: Answer::Written { height: ack.height } }
                 }
-                // An attempt whose answer was lost.
+                // An earlier attempt committed, but its response was lost.
                 Err(ClientError::Rejected(rejection))
                     if rejection.code == RejectionCode::AlreadyCommitted =>
                 {
@@ -122,7 +121,7 @@ impl Writer {
                 }
                 Err(error) => {
                     self.recorder
-                        .violation(format!("{key} of {} is not written: {error}", self.vault));
+                        .violation(format!("failed to write {key} to {}: {error}", self.vault));
                     break;
                 }
             };
@@ -162,11 +161,11 @@ fn unix_s() -> u64 {
     now.expect("the clock is past 1970").as_secs()
 }
 
-/// Lets the cluster remove what has expired until the recorder stops.
+/// Repeatedly triggers removal of expired entities until the recorder stops.
 async fn remove_expired(client: Client, recorder: Arc<Recorder>, vaults: Vec<VaultRef>) {
     while !recorder.is_stopped() {
         for &vault in &vaults {
-            // While nodes are down it may fail.
+            // This may fail while nodes are down.
             if let Ok(removed) = client.remove_expired(RemovalScope::Vault(vault)).await {
                 recorder.count_many("entities removed by the cluster", removed.expired_count);
             }
@@ -194,7 +193,7 @@ struct Mover {
     recorder: Arc<Recorder>,
     measured: Arc<Measured>,
     vaults: Vec<VaultRef>,
-    /// Odd while a fault lasts.
+    /// Odd while a fault is active.
     disturbances: Arc<AtomicU64>,
 }
 
@@ -208,7 +207,7 @@ impl Mover {
         }
     }
 
-    /// Repeats a hand-over until it is made.
+    /// Retries a move until it succeeds.
     async fn hand_over(&self, shard: ShardId) -> Option<HandOver> {
         let (begun, before) = (Instant::now(), self.disturbances.load(Ordering::SeqCst));
         loop {
@@ -225,10 +224,10 @@ impl Mover {
                 Ok(VaultMove { obstacle: Some(obstacle), .. }) => obstacle,
                 Err(error) => error.to_string(),
             };
-            self.recorder.count("hand-overs stopped");
-            self.recorder.note(&format!("no hand-over to shard {shard}: {obstacle}"));
+            self.recorder.count("vault moves aborted");
+            self.recorder.note(&format!("failed to move vaults to shard {shard}: {obstacle}"));
             if begun.elapsed() > ANSWER_MAX {
-                self.recorder.violation(format!("the vaults do not move: {obstacle}"));
+                self.recorder.violation(format!("timed out moving the vaults: {obstacle}"));
                 return None;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -236,8 +235,8 @@ impl Mover {
     }
 }
 
-/// Makes a fault after every few hand-overs until all of them are made, and shows how far they are. Returns the faults
-/// by kind.
+/// Injects a fault after every few moves until all moves are done, and prints progress. Returns the fault counts by
+/// kind.
 async fn disturb(
     nodes: &mut Nodes,
     (mover, moving): (&Mover, &JoinHandle<()>),
@@ -264,7 +263,7 @@ async fn disturb(
     faults.counts
 }
 
-/// Audits a vault with the tool, which must find nothing.
+/// Audits a vault with the CLI. Any finding is a violation.
 fn audit(nodes: &Nodes, recorder: &Recorder, vault: VaultRef) {
     let (namespace, number) = (vault.namespace.0, vault.vault.0);
     let line = format!(
@@ -285,8 +284,8 @@ fn audit(nodes: &Nodes, recorder: &Recorder, vault: VaultRef) {
     }
 }
 
-/// Waits until all replicas are equal and no entity is left that expires. Replicas forget these at slightly different
-/// times.
+/// Waits until all expiring entities are removed and the replicas have converged. Replicas stop returning expired
+/// entities at slightly different times.
 async fn level_without_expiring(nodes: &Nodes, vaults: &[VaultRef]) -> Result<Copies, String> {
     let (begun, replicas) = (Instant::now(), nodes.replicas());
     let prefix = format!("{:?}", Contract::Neither);
@@ -306,7 +305,7 @@ async fn level_without_expiring(nodes: &Nodes, vaults: &[VaultRef]) -> Result<Co
     level(holders).await.map_err(|error| error.to_string())
 }
 
-/// Checks what everybody saw, and returns how much that was.
+/// Checks the recorded history. Returns the name and item count of each check.
 async fn check_round(
     nodes: &Nodes,
     (recorder, vaults): (&Recorder, &[VaultRef]),
@@ -324,7 +323,7 @@ async fn check_round(
     checks
 }
 
-/// Hands new vaults over so often, with a fault now and then, and fails if anybody noticed more than a pause.
+/// Moves new vaults `count` times with occasional faults. Fails if clients observe anything other than a stall.
 async fn round(nodes: &mut Nodes, progress: &mut Progress, (count, seed): (usize, u64)) {
     let (recorder, measured) = (Arc::new(Recorder::new()), Arc::new(Measured::default()));
     let addresses = nodes.addresses();
@@ -349,7 +348,7 @@ async fn round(nodes: &mut Nodes, progress: &mut Progress, (count, seed): (usize
     let moving = tokio::spawn(mover.clone().run(count));
     let faults = disturb(nodes, (&mover, &moving), progress, seed).await;
     moving.await.unwrap();
-    // On a fast machine everything has moved before the first entity expires.
+    // On a fast machine, all moves finish before the first entity expires.
     while !has_removed(&recorder) && recorder.elapsed() < ANSWER_MAX {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -359,12 +358,12 @@ async fn round(nodes: &mut Nodes, progress: &mut Progress, (count, seed): (usize
     writers.join_all().await;
     progress.add(&measured, faults.values().sum());
     let checks = check_round(nodes, (&recorder, &vaults), witnesses).await;
-    // If they do not go there, that is a violation.
+    // A failure of this move is recorded as a violation.
     mover.hand_over(RESTING_SHARD).await;
     let report = Report::of(&recorder, MIX.name, seed, time);
     must_be_clean(&Report { faults, checks, ..report }, nodes);
     assert_eq!(measured.hand_overs(), count);
-    assert!(has_removed(&recorder), "no transaction without a key and a number was made");
+    assert!(has_removed(&recorder), "the cluster issued no expiry transaction");
 }
 
 fn has_removed(recorder: &Recorder) -> bool {
@@ -372,7 +371,7 @@ fn has_removed(recorder: &Recorder) -> bool {
     records.counts.get("entities removed by the cluster").is_some_and(|count| *count > 0)
 }
 
-/// How many hand-overs each round makes: all about as many.
+/// Splits `count` moves evenly into rounds.
 fn rounds(count: usize) -> Vec<usize> {
     let rounds = count.div_ceil(ROUND_MAX);
     let until = |round: usize| count * round / rounds;
@@ -394,7 +393,7 @@ async fn vaults_change_hands_under_kills_and_partitions_and_clients_notice_a_pau
     hand_over(TEST_COUNT, seed()).await;
 }
 
-/// The number of hand-overs comes from the environment.
+/// Reads the number of moves from the environment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "hands vaults over as often as `cargo xtask hand-over` asks for"]
 async fn soak() {
@@ -407,7 +406,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rounds_are_even_and_make_all_hand_overs() {
+    fn rounds_split_moves_evenly() {
         assert_eq!(rounds(1), [1]);
         assert_eq!(rounds(TEST_COUNT), [TEST_COUNT]);
         assert_eq!(rounds(101), [50, 51]);

@@ -1,8 +1,6 @@
-//! The network between two nodes, for connections in one direction: a proxy that passes, delays, holds back or drops
-//! bytes.
+//! A TCP proxy for the connections that one node opens to another. It forwards, delays, stalls or drops bytes.
 //!
-//! Owns its listener and all connections through it. Must never change a byte, nor pass bytes on a connection that has
-//! lost some.
+//! Like TCP, it never alters bytes, and never forwards more data on a connection that has lost some.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,17 +17,17 @@ const CHUNK_BYTES: usize = 16 * 1024;
 /// Maximum number of chunks in transit per direction.
 const CHUNKS_MAX: usize = 256;
 
-/// What happens to the bytes that one node sends to another.
+/// How the proxy treats traffic in one direction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Flow {
     #[default]
     Pass,
     Slow(Shape),
-    /// They wait until the direction is open again, like packets that TCP retransmits.
+    /// Bytes are held until the direction reopens, like packets that TCP retransmits.
     Stall,
-    /// They are lost while the connection stays up: half-open. The connection breaks when the direction is open again.
+    /// Bytes are dropped while the connection stays up (half-open). The connection closes when the direction reopens.
     Lose,
-    /// Connections break, and new ones are refused.
+    /// Existing connections are closed, and new ones are refused.
     Refuse,
 }
 
@@ -37,7 +35,7 @@ pub(crate) enum Flow {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Shape {
     pub(crate) latency_ms: u64,
-    /// Maximum additional random delay of each chunk. The order stays.
+    /// Maximum additional random delay of each chunk. Order is preserved.
     pub(crate) jitter_ms: u64,
     /// Bandwidth; 0 for unlimited.
     pub(crate) bytes_per_second: u64,
@@ -52,7 +50,7 @@ pub(crate) struct Flows {
     pub(crate) back: watch::Receiver<Flow>,
 }
 
-/// A proxy. Breaks all its connections when dropped.
+/// A proxy. Closes all its connections when dropped.
 #[derive(Debug)]
 pub(crate) struct Link {
     address: SocketAddr,
@@ -176,7 +174,7 @@ async fn deliver(
     mut flow: watch::Receiver<Flow>,
 ) {
     while let Some((due, chunk)) = receiver.recv().await {
-        // Even a sleep that is over takes until the next millisecond.
+        // Even a sleep whose deadline has passed waits for the next millisecond tick.
         if due > Instant::now() {
             tokio::time::sleep_until(due).await;
         }
@@ -194,7 +192,7 @@ async fn deliver(
 mod tests {
     use super::*;
 
-    /// Timeout for what must happen, and waiting time for what must not.
+    /// Timeout for expected events, and the time to wait for unexpected ones.
     const SOON: Duration = Duration::from_secs(5);
     const A_WHILE: Duration = Duration::from_millis(150);
 
@@ -233,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_pass_both_ways() {
+    async fn link_forwards_both_directions() {
         let mut pair = Pair::open().await;
         pair.send(b"there").await;
         assert_eq!(pair.arrives(SOON).await.unwrap(), b"there");
@@ -244,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stalled_bytes_arrive_when_the_direction_opens_and_the_other_one_never_stops() {
+    async fn link_stall_delays_one_direction_only() {
         let mut pair = Pair::open().await;
         pair.there.send_replace(Flow::Stall);
         pair.send(b"late").await;
@@ -257,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lost_bytes_break_the_connection_when_the_direction_opens() {
+    async fn link_closes_connection_after_losing_bytes() {
         let mut pair = Pair::open().await;
         pair.there.send_replace(Flow::Lose);
         pair.send(b"lost").await;
@@ -267,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refusing_breaks_what_is_there_and_lets_nothing_new_through() {
+    async fn link_refusal_closes_existing_and_new_connections() {
         let mut pair = Pair::open().await;
         pair.there.send_replace(Flow::Refuse);
         assert_eq!(pair.arrives(SOON).await.unwrap(), b"");
@@ -278,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slow_bytes_arrive_late_and_in_order() {
+    async fn link_latency_preserves_order() {
         let mut pair = Pair::open().await;
         let shape = Shape { latency_ms: 100, jitter_ms: 0, bytes_per_second: 1_000 };
         pair.there.send_replace(Flow::Slow(shape));
@@ -294,6 +292,6 @@ mod tests {
         while rest.len() < 100 {
             rest.extend(pair.arrives(SOON).await.unwrap());
         }
-        assert!(rest.is_sorted(), "what is sent later arrives later");
+        assert!(rest.is_sorted(), "bytes were reordered");
     }
 }

@@ -1,6 +1,4 @@
-//! Named mixes of faults.
-//!
-//! Owns the table and the random choice from it.
+//! Fault kinds, and named mixes from which they are chosen at random by weight.
 
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -43,22 +41,22 @@ pub(crate) enum Kind {
     PowerCut,
     /// One node's wall clock jumps, and is corrected later.
     ClockStep,
-    /// A leader is paused, and its successor's clock jumps by more than an hour before the clients try again.
+    /// A leader is paused, and its successor's clock jumps by more than an hour before the clients retry.
     RetriedStep,
     /// Once all nodes report ready, one of them restarts with an empty disk.
     ReplaceDisk,
     Join,
-    /// One node is decommissioned: it gives its replicas away and ends.
+    /// One node is decommissioned: its replicas move elsewhere and it exits.
     Leave,
-    /// Once all nodes report ready, one of them ends for good, with its disk.
+    /// Once all nodes report ready, one of them is lost permanently, with its disk.
     Lose,
-    /// One node is drained, and taken back.
+    /// One node is drained, then undrained.
     Drain,
-    /// A shard gives vaults to a new one.
+    /// A shard moves some of its vaults to a new shard.
     Split,
-    /// A shard gives all vaults to another one, and is removed.
+    /// A shard moves all its vaults to another shard, and is removed.
     Merge,
-    /// Vaults get another shard.
+    /// Some vaults move to another shard.
     Move,
 }
 
@@ -68,7 +66,7 @@ impl Kind {
         matches!(self, Kind::FullDisk | Kind::FullDisks | Kind::PowerCut)
     }
 
-    /// True if it begins only while nothing else is wrong.
+    /// True if it may start only while no other fault is active.
     pub(crate) fn begins_alone(self) -> bool {
         matches!(
             self,
@@ -82,13 +80,13 @@ impl Kind {
         )
     }
 
-    /// True if it changes which nodes or shards there are.
+    /// True if it changes the set of nodes or shards, or moves vaults.
     pub(crate) fn is_elastic(self) -> bool {
         let is_of_nodes = matches!(self, Kind::Join | Kind::Leave | Kind::Lose | Kind::Drain);
         is_of_nodes || matches!(self, Kind::Split | Kind::Merge | Kind::Move)
     }
 
-    /// True if it makes clocks wrong. Only one of three may be.
+    /// True if it skews a clock. At most one of the three clocks may be wrong at a time.
     pub(crate) fn is_of_clocks(self) -> bool {
         matches!(self, Kind::ClockStep | Kind::RetriedStep)
     }
@@ -148,7 +146,7 @@ pub(crate) const MIXES: &[Mix] = &[
         kinds: &[(Kind::ClockStep, 3), (Kind::RetriedStep, 2), (Kind::Kill, 1)],
         overlaps: true,
     },
-    // Not in the mix of all: once a node is lost for good, a replaced disk would take more than a shard survives.
+    // Not part of the `all` mix: a permanently lost node plus a replaced disk is more than a shard tolerates.
     Mix {
         name: "elastic",
         kinds: &[
@@ -205,12 +203,12 @@ impl Mix {
         self.kinds.iter().any(|(other, _)| *other == kind)
     }
 
-    /// True if nodes or shards come and go in it.
+    /// True if the mix changes membership or shards.
     pub(crate) fn is_elastic(&self) -> bool {
         self.kinds.iter().any(|(kind, _)| kind.is_elastic())
     }
 
-    /// Draws a kind by weight from those that `may` happen now.
+    /// Picks a kind by weight from those that `may` allows.
     pub(crate) fn draw(&self, random: &mut StdRng, may: impl Fn(Kind) -> bool) -> Option<Kind> {
         let possible: Vec<_> = self.kinds.iter().filter(|(kind, _)| may(*kind)).collect();
         let total: u32 = possible.iter().map(|(_, weight)| weight).sum();
@@ -235,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_that_may_happen_is_drawn_and_no_other() {
+    fn mix_picks_exactly_the_allowed_kinds() {
         let all = Mix::by_name("all").unwrap();
         let mut random = StdRng::seed_from_u64(1);
         let mut drawn = std::collections::BTreeSet::new();
@@ -248,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_of_the_same_nodes_and_shards_is_in_the_mix_of_all() {
+    fn mix_all_contains_every_non_elastic_fault() {
         let all = Mix::by_name("all").unwrap();
         for (kind, weight) in MIXES.iter().flat_map(|mix| mix.kinds) {
             assert!((kind.is_elastic() || all.has(*kind)) && *weight > 0, "{kind:?}");

@@ -1,8 +1,8 @@
-//! The same load and checks on a network in which the kernel drops packets: each node has its own network namespace.
-//! This covers TCP retransmissions and timeouts, which a proxy cannot.
+//! Runs the chaos workload and checks with packets dropped by the kernel, using one network namespace per node. This
+//! covers TCP retransmissions and timeouts, which a proxy cannot.
 //!
-//! Owns a second process of this test binary with its own network and mounts, which disappear when it exits. Where such
-//! a process cannot be created, the test is skipped and the reason is printed.
+//! The test re-executes this binary in private network and mount namespaces, which disappear when it exits. If they
+//! cannot be created, the test is skipped and the reason is printed.
 
 use ledger_tests::{is_isolated, run_isolated, server_program};
 
@@ -43,7 +43,7 @@ async fn cuts_by_the_kernel_are_survived() {
 #[ignore = "started by cuts_by_the_kernel_are_survived in namespaces of its own"]
 async fn inside_of_namespaces() {
     if !is_isolated() {
-        return show("not in namespaces of its own, so nothing is done");
+        return show("skipping: not running in private namespaces");
     }
     let mut nodes = Nodes::start_in_namespaces(server_program()).await;
     nodes.assert_cuts_cut().await;

@@ -1,7 +1,6 @@
 //! The network of a cluster under test: proxies on loopback, or network namespaces in which the kernel drops packets.
 //!
-//! Owns the nodes' addresses and what happens to the bytes between nodes. Clients reach every node directly, whatever
-//! is cut between nodes.
+//! Faults affect only traffic between nodes. Clients can always reach every node directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -19,12 +18,12 @@ use super::link::{Flow, Flows, Link};
 pub(crate) enum Network {
     /// One proxy for each pair of dialing node and peer.
     Proxies {
-        /// What happens to the bytes, by sender and receiver.
+        /// The state of each direction, by sender and receiver.
         flows: BTreeMap<(usize, usize), watch::Sender<Flow>>,
         /// The proxies, kept alive as long as this value.
         _links: Vec<Link>,
     },
-    /// A namespace for each node. This process is between them and forwards packets, or drops them.
+    /// One namespace per node. This process's namespace routes packets between them, or drops them.
     Namespaces {
         /// Pairs of nodes whose packets are dropped.
         cut: BTreeSet<(usize, usize)>,
@@ -90,7 +89,7 @@ impl Network {
         Network::Namespaces { cut: BTreeSet::new() }
     }
 
-    /// Sets what happens to the bytes from one node to another.
+    /// Sets how traffic from one node to another is treated.
     pub(crate) fn set(&mut self, (from, to): (usize, usize), flow: Flow) {
         match self {
             Network::Proxies { flows, .. } => {

@@ -1,6 +1,6 @@
-//! The nodes of a cluster under test: each one's process, disk and fail points.
+//! Controls the process, disk and fail points of each node in a cluster under test.
 //!
-//! Owns starting, harming and repairing single nodes. `faults` decides which faults happen when.
+//! `faults` decides which faults to inject and when.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt as _;
@@ -21,20 +21,21 @@ use super::network::Network;
 use super::workload::sdk_client;
 
 pub(crate) const NODES: usize = 3;
-/// Places for further nodes in a cluster whose nodes come and go.
+/// Slots for additional nodes in a cluster whose membership changes.
 const SPARE_PLACES: usize = 2;
-/// Longest time until nodes without faults serve again.
+/// Timeout for nodes to become ready once faults are healed.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
-/// Longest time until a process has applied new fail points.
+/// Timeout for a process to apply new fail points.
 const POINTS_MAX: Duration = Duration::from_secs(10);
-/// Longest time until the others replace a leader that they cannot reach.
+/// Timeout for electing a replacement for an unreachable leader.
 const ELECTED_MAX: Duration = Duration::from_secs(20);
 /// The metadata shard.
 const DIRECTORY: u64 = 0;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Settings of every cluster under test: fast elections; few shards, so that each has load; logs so short that a node may
-/// need a snapshot after a second of downtime; and a replaced disk that is let in after two.
+/// Settings of every cluster under test: fast elections; few shards, so that each has load; Raft logs so short that a
+/// node may need a snapshot after a second of downtime; and a two-second wait before a node with a replaced disk is
+/// admitted.
 const SETTINGS: [(&str, &str); 4] = [
     ("LEDGER_TICK_MS", "30"),
     ("LEDGER_SHARDS", "3"),
@@ -42,8 +43,8 @@ const SETTINGS: [(&str, &str); 4] = [
     (SILENCE_VARIABLE, "2"),
 ];
 
-/// Where nodes come and go: a minute of the planner's time in four seconds, so that replicas move within a round. A node
-/// is lost after 20 seconds: one that is killed and started again must be back before that, also on a busy machine.
+/// Settings for membership changes. The planner's clock runs 15 times faster, so that replicas move within a round. A
+/// node then counts as lost after 20 seconds, which leaves a killed node time to restart even on a busy machine.
 const ELASTIC_SETTINGS: [(&str, &str); 2] =
     [(PLANNER_SPEED_VARIABLE, "15"), ("LEDGER_NODE_LOST_S", "300")];
 
@@ -66,15 +67,15 @@ pub(crate) enum Health {
     Paused,
     /// It has no process.
     Down,
-    /// There is no such node now.
+    /// The slot has no node.
     Absent,
 }
 
-/// One node, or a place for one.
+/// A node, or an empty slot for one.
 pub(crate) struct Node {
     server: Server,
     pub(crate) health: Health,
-    /// It was asked to leave the cluster, and ends by itself.
+    /// The node was decommissioned and is expected to exit.
     pub(crate) is_leaving: bool,
     /// Length of its log file before the process was started.
     said_before: u64,
@@ -98,8 +99,8 @@ fn said(server: &Server) -> u64 {
 }
 
 impl Nodes {
-    /// Bootstraps a cluster and waits until all nodes serve; `on_disks`: on disks that can be filled and lose power;
-    /// `is_elastic`: with places for further nodes.
+    /// Bootstraps a cluster and waits until all nodes are ready. `on_disks` uses disks that can be filled and lose
+    /// power; `is_elastic` adds slots for more nodes.
     pub(crate) async fn start(binary: &Path, on_disks: bool, is_elastic: bool) -> Nodes {
         let slot = acquire_slot().await;
         let folder = tempfile::tempdir().unwrap();
@@ -116,7 +117,7 @@ impl Nodes {
         }
         let network = Network::proxies(&mut specs).await;
         let mut nodes = Nodes::found(specs, network, on_disks, (folder, slot)).await;
-        // Later the founders may be gone.
+        // The initial members may leave later, so every node needs all addresses.
         for node in &mut nodes.nodes {
             node.server.spec_mut().peers.clone_from(&everybody);
         }
@@ -171,7 +172,7 @@ impl Nodes {
         self.nodes.iter().map(|node| node.server.address()).collect()
     }
 
-    /// All places, for asking the nodes there for their own replicas.
+    /// A handle for each slot, to query that node's local replicas.
     pub(crate) fn replicas(&self) -> Vec<Replica> {
         self.addresses().iter().map(|address| Replica::at(address).unwrap()).collect()
     }
@@ -186,7 +187,7 @@ impl Nodes {
         self.nodes.len()
     }
 
-    /// Numbers of the nodes that there are.
+    /// Indexes of the slots that have a node.
     pub(crate) fn members(&self) -> Vec<usize> {
         (0..self.places()).filter(|&number| self.nodes[number].health != Health::Absent).collect()
     }
@@ -203,7 +204,7 @@ impl Nodes {
         (0..self.places()).filter(|&number| self.nodes[number].health == health).collect()
     }
 
-    /// Ends a node's process with SIGKILL, also one that is paused.
+    /// Kills a node's process with SIGKILL, even if it is paused.
     pub(crate) fn kill(&mut self, number: usize) {
         let node = &mut self.nodes[number];
         node.server.kill();
@@ -215,13 +216,13 @@ impl Nodes {
         self.delete_data(number);
     }
 
-    /// Ends a node for good, with its data. Its place is free.
+    /// Kills a node permanently, deletes its data, and frees its slot.
     pub(crate) fn lose(&mut self, number: usize) {
         self.wipe(number);
         self.nodes[number].health = Health::Absent;
     }
 
-    /// Deletes the data of a node without a process, if there is any.
+    /// Deletes the data, if any, of a stopped node.
     pub(crate) fn delete_data(&self, number: usize) {
         let directory = &self.nodes[number].server.spec().data_dir;
         if directory.exists() {
@@ -234,19 +235,19 @@ impl Nodes {
         let node = &mut self.nodes[number];
         node.health = Health::Down;
         let status = node.server.stop().await.map_err(|error| error.to_string())?;
-        // Before it handles signals, SIGTERM ends a process immediately, and it has nothing to shut down.
+        // Until the process installs its signal handler, SIGTERM kills it immediately; it has nothing to shut down yet.
         let has_begun = said(&node.server) > node.said_before;
         let is_early = !has_begun && status.signal() == Some(Signal::TERM.as_raw());
         if status.success() || is_early {
             return Ok(());
         }
-        Err(format!("node {number} ended with {status}"))
+        Err(format!("node {number} exited with {status}"))
     }
 
-    /// Starts a node's process without waiting until it serves.
+    /// Starts a node's process without waiting for readiness.
     pub(crate) fn resume(&mut self, number: usize) {
         let node = &mut self.nodes[number];
-        assert!(matches!(node.health, Health::Down | Health::Absent), "node {number} runs");
+        assert!(matches!(node.health, Health::Down | Health::Absent), "node {number} is already running");
         node.said_before = said(&node.server);
         node.server.resume().unwrap();
         node.health = Health::Running;
@@ -301,7 +302,7 @@ impl Nodes {
         let client = sdk_client(&self.addresses(), "cuts");
         client.with_deadline(READY_MAX).ensure_namespace("cuts").await.unwrap();
         let leader =
-            self.leader(&client, DIRECTORY).await.expect("the directory just took a write");
+            self.leader(&client, DIRECTORY).await.expect("the metadata shard has a leader after a write");
         let others: Vec<usize> =
             self.members().into_iter().filter(|other| *other != leader).collect();
         for &other in &others {
@@ -312,7 +313,7 @@ impl Nodes {
         while self.leader(&client, DIRECTORY).await.is_none_or(|now| now == leader) {
             assert!(
                 begun.elapsed() < ELECTED_MAX,
-                "node {leader} still leads although it is cut off"
+                "node {leader} is still the leader although it is partitioned"
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -353,7 +354,7 @@ impl Nodes {
             if self.has_ended(number).await.is_some() {
                 return;
             }
-            assert!(begun.elapsed() < POINTS_MAX, "node {number} does not follow its fail points");
+            assert!(begun.elapsed() < POINTS_MAX, "node {number} did not apply its fail points");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -362,7 +363,7 @@ impl Nodes {
         self.nodes[number].points.contains_key(name)
     }
 
-    /// How a process exited that nobody stopped; its node counts as down from then on.
+    /// Describes an unexpected exit of the node's process, if any, and marks the node as down.
     pub(crate) async fn has_ended(&mut self, number: usize) -> Option<String> {
         let node = &mut self.nodes[number];
         if node.health != Health::Running {
@@ -371,7 +372,7 @@ impl Nodes {
         if node.server.process_id().is_none() {
             // Another call that waited for the node has already reported how the process exited.
             node.health = Health::Down;
-            return Some(format!("node {number} ended by itself before it served"));
+            return Some(format!("node {number} exited unexpectedly before becoming ready"));
         }
         let status = node.server.wait_exit(Duration::ZERO).await.ok()?;
         if node.is_leaving && status.success() {
@@ -379,10 +380,10 @@ impl Nodes {
             return None;
         }
         node.health = Health::Down;
-        Some(format!("node {number} ended by itself with {status}; {}", node.server.log_tail()))
+        Some(format!("node {number} exited unexpectedly with {status}; {}", node.server.log_tail()))
     }
 
-    /// Waits until every node serves that is to stay.
+    /// Waits until every node that is not leaving is ready.
     pub(crate) async fn wait_ready(&mut self) -> Result<(), ProcessError> {
         let begun = Instant::now();
         for node in &mut self.nodes {

@@ -1,7 +1,7 @@
-//! How long writes wait while their vaults change their shard, over all rounds of a run.
+//! Measures how long writes stall during vault moves, across all rounds of a run.
 //!
-//! Owns the figures, and shows them while the run goes on: one that is interrupted has said what it found. Must never
-//! fail because of them, as they depend on the machine.
+//! Statistics are printed periodically, so an interrupted run still reports them. They depend on the machine and never
+//! fail a test.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -12,24 +12,24 @@ use super::report::show;
 
 const SHOWN_EVERY: Duration = Duration::from_secs(20);
 
-/// From when to when something took, in nanoseconds of the recorder's clock.
+/// Start and end time, in nanoseconds of the recorder's clock.
 pub(crate) type Span = (u64, u64);
 
-/// A hand-over that was made.
+/// A completed vault move.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HandOver {
-    /// Its last attempt, from the request to the answer.
+    /// Its last attempt, from request to response.
     pub(crate) span: Span,
-    /// The part of it from the record in `_system` to its end. Before that, the nodes rehearse.
+    /// The time from its record in `_system` to its completion, which excludes the preceding dry run.
     pub(crate) recorded: Duration,
-    /// A node was harmed meanwhile, or had not recovered.
+    /// A fault was active during the move, or a node had not yet recovered.
     pub(crate) is_disturbed: bool,
 }
 
 /// What a round has measured so far.
 #[derive(Debug, Default)]
 pub(crate) struct Measured {
-    /// By writer, in order. They do not overlap.
+    /// The writes of each writer, in order and without overlap.
     writes: Mutex<Vec<Vec<Span>>>,
     hand_overs: Mutex<Vec<HandOver>>,
 }
@@ -52,7 +52,7 @@ impl Measured {
     }
 }
 
-/// The longest of these writes that was under way in a span. They are in order and do not overlap.
+/// The duration of the longest write that overlaps a span. The writes are sorted and do not overlap each other.
 fn longest_wait(writes: &[Span], (from_ns, to_ns): Span) -> u64 {
     let first = writes.partition_point(|(_, ended_ns)| *ended_ns <= from_ns);
     let during = writes[first..].iter().take_while(|(begun_ns, _)| *begun_ns < to_ns);
@@ -66,29 +66,29 @@ fn summary(times_ns: &[u64]) -> String {
     if times_ns.is_empty() {
         return "none".to_owned();
     }
-    // The smallest time that so many of a hundred do not exceed.
+    // Nearest-rank percentile.
     let rank = |percent: usize| (times_ns.len() * percent).div_ceil(100);
     let at = |percent: usize| Duration::from_nanos(times_ns[rank(percent) - 1]);
     format!("p50 {:.1?}, p99 {:.1?}, longest {:.1?}", at(50), at(99), at(100))
 }
 
-/// What was measured, in nanoseconds.
+/// Measured durations, in nanoseconds.
 #[derive(Clone, Debug, Default)]
 struct Figures {
     faults: u32,
     writes: Vec<u64>,
-    /// The longest write during each hand-over without a fault,
+    /// The longest write during each move without a fault.
     pauses: Vec<u64>,
-    /// and during each of the others.
+    /// The longest write during each move with a fault.
     disturbed_pauses: Vec<u64>,
-    /// Whole hand-overs without a fault,
+    /// The total duration of each move without a fault.
     requests: Vec<u64>,
-    /// and their part from the record on.
+    /// The duration of each such move from its record in `_system` onward.
     records: Vec<u64>,
 }
 
 impl Figures {
-    /// These, and those of a round with so many faults.
+    /// Returns these statistics combined with those of a round that had `faults` faults.
     fn with(&self, measured: &Measured, faults: u32) -> Figures {
         let mut figures = self.clone();
         figures.faults += faults;
@@ -126,8 +126,8 @@ impl fmt::Display for Figures {
             summary(disturbed_pauses)
         )?;
         writeln!(f, "  all writes: {}", summary(writes))?;
-        writeln!(f, "  whole hand-overs without a fault: {}", summary(requests))?;
-        write!(f, "  after their rehearsal: {}", summary(records))
+        writeln!(f, "  total time of moves without a fault: {}", summary(requests))?;
+        write!(f, "  excluding the dry run: {}", summary(records))
     }
 }
 
@@ -135,18 +135,19 @@ pub(crate) struct Progress {
     begun: Instant,
     shown_at: Instant,
     wanted: usize,
-    /// Of the rounds that are over.
+    /// Statistics of the finished rounds.
     figures: Figures,
 }
 
 impl Progress {
-    /// A run of so many hand-overs begins.
+    /// Starts tracking a run of `wanted` moves.
     pub(crate) fn begin(wanted: usize) -> Progress {
         let now = Instant::now();
         Progress { begun: now, shown_at: now, wanted, figures: Figures::default() }
     }
 
-    /// Shows the figures so far, unless that was lately. `faults` are those of this round.
+    /// Prints the statistics so far, unless they were printed recently. `faults` counts the faults of the current
+    /// round.
     pub(crate) fn show(&mut self, measured: &Measured, faults: u32) {
         if self.shown_at.elapsed() >= SHOWN_EVERY {
             self.show_now(&self.figures.with(measured, faults));
@@ -154,7 +155,7 @@ impl Progress {
         }
     }
 
-    /// Adds a round that is over, and shows the figures.
+    /// Adds a finished round and prints the statistics.
     pub(crate) fn add(&mut self, measured: &Measured, faults: u32) {
         self.figures = self.figures.with(measured, faults);
         self.show_now(&self.figures);
@@ -165,7 +166,7 @@ impl Progress {
         let (done, faults, time) = (figures.hand_overs(), figures.faults, self.begun.elapsed());
         let wanted = self.wanted;
         show(format_args!(
-            "{done} of {wanted} hand-overs after {time:.0?}, {faults} faults\n{figures}"
+            "{done} of {wanted} vault moves after {time:.0?}, {faults} faults\n{figures}"
         ));
     }
 }
@@ -175,17 +176,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_is_the_longest_write_that_meets_a_hand_over() {
+    fn pause_is_longest_write_overlapping_a_move() {
         let writes = [(0, 10), (10, 90), (90, 100), (100, 140)];
         assert_eq!(longest_wait(&writes, (91, 99)), 10);
         assert_eq!(longest_wait(&writes, (50, 95)), 80);
-        assert_eq!(longest_wait(&writes, (90, 100)), 10, "what ends as it begins is not meant");
+        assert_eq!(longest_wait(&writes, (90, 100)), 10, "adjacent writes do not overlap the span");
         assert_eq!(longest_wait(&writes, (140, 200)), 0);
         assert_eq!(longest_wait(&[], (0, 1)), 0);
     }
 
     #[test]
-    fn a_summary_is_of_sorted_times() {
+    fn summary_reports_percentiles() {
         let times_ns: Vec<u64> = (1..=200).rev().map(|ms| ms * 1_000_000).collect();
         assert_eq!(summary(&times_ns), "p50 100.0ms, p99 198.0ms, longest 200.0ms");
         assert_eq!(summary(&[2, 1]), "p50 1.0ns, p99 2.0ns, longest 2.0ns");
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_those_of_all_rounds_and_keep_disturbed_pauses_apart() {
+    fn figures_accumulate_rounds_and_separate_faulty_moves() {
         let measured = Measured::default();
         for (writer, span) in [(1, (0, 30)), (0, (0, 10)), (0, (10, 20)), (1, (30, 35))] {
             measured.write(writer, span);

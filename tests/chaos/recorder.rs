@@ -1,6 +1,4 @@
-//! What was observed, by whom and when: the history that the checkers get.
-//!
-//! Owns the clock and the lists. Must never check anything, only count.
+//! Records the history that the checkers verify, with timestamps from a single clock. It does no checking itself.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,11 +11,11 @@ use parking_lot::Mutex;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Records {
-    /// In the order in which they ended.
+    /// Operations in order of completion.
     pub(crate) operations: Vec<Operation>,
-    /// The blocks that anyone saw.
+    /// The blocks that any observer saw.
     pub(crate) blocks: Vec<SeenBlock>,
-    /// Everything that must not happen but did.
+    /// Descriptions of the detected violations.
     pub(crate) violations: Vec<String>,
     /// Operations by call and outcome, and other counters.
     pub(crate) counts: BTreeMap<&'static str, u64>,
@@ -47,7 +45,7 @@ impl Recorder {
         self.begun.elapsed()
     }
 
-    /// Asks all tasks that record to finish.
+    /// Signals all recording tasks to stop.
     pub(crate) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -80,7 +78,7 @@ impl Recorder {
         self.records.lock().blocks.push(block);
     }
 
-    /// Records a block whose header somebody saw.
+    /// Records a block header that `witness` observed.
     pub(crate) fn header(&self, witness: &str, vault: VaultRef, header: &BlockHeader) {
         self.block(SeenBlock {
             witness: witness.to_owned(),

@@ -1,6 +1,6 @@
-//! What happened in a round and what was found: printed, and saved to a directory if something is wrong.
+//! The report of a round. It is always printed, and saved to a directory if the round fails.
 //!
-//! Owns the text and the files. The history has one JSON object per line, for each operation and each block seen.
+//! The saved history is in JSON Lines format, with one object per operation or observed block.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -35,7 +35,7 @@ pub(crate) struct Report {
     /// Time from the end of the last fault until every vault accepted a write.
     pub(crate) healed_after: Duration,
     pub(crate) faults: BTreeMap<Kind, u32>,
-    /// What was checked, and how much of it.
+    /// The name and item count of each check.
     pub(crate) checks: Vec<(&'static str, u64)>,
     pub(crate) records: Records,
 }
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_can_be_read_again() {
+    fn saved_report_contains_history_and_logs() {
         let folder = tempfile::tempdir().unwrap();
         let log = folder.path().join("node-0.log");
         std::fs::write(&log, "said\n").unwrap();

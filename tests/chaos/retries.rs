@@ -1,8 +1,7 @@
-//! A clock that jumps between two attempts of the same writes.
+//! Injects a clock jump between two attempts of the same write.
 //!
-//! Owns the order of events: a leader stops answering, so that its clients will try again elsewhere, and the clock of
-//! the node that takes over jumps before they do. Must never check results: the checker of histories
-//! finds a write that took effect twice.
+//! The leader is paused so that its clients retry elsewhere, and the new leader's clock jumps before they do. The
+//! history checker detects any write that is applied twice.
 
 use std::time::{Duration, Instant};
 
@@ -19,8 +18,8 @@ pub(crate) const STEPS_MS: [i64; 4] = [-86_400_000, -3_700_000, 3_700_000, 86_40
 pub(crate) const DATA_SHARDS: std::ops::RangeInclusive<u64> = 1..=3;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Pauses the leader of a shard, and steps the clock of its successor as soon as there is one. Returns the successor;
-/// `None` if there is no leader, or none before the clients have tried again. The caller ends both.
+/// Pauses a shard's leader, and steps its successor's clock as soon as one is elected. Returns the successor, or `None`
+/// if there is no leader or no successor before the clients retry. The caller heals both faults.
 pub(crate) async fn step_between_attempts(
     nodes: &mut Nodes,
     client: &Client,
@@ -40,8 +39,8 @@ pub(crate) async fn step_between_attempts(
     None
 }
 
-/// The number of writes that were sent before one of these times and again after it: each attempt but the last one lasts
-/// until its timeout, as the leader does not answer.
+/// Counts the writes that were first sent before one of `steps_ns` and retried after it. The leader is unresponsive, so
+/// every attempt but the last runs until its timeout.
 pub(crate) fn retried_over(steps_ns: &[u64], operations: &[Operation]) -> u64 {
     let attempt_ns = u64::try_from(ATTEMPT_MAX.as_nanos()).expect("less than a second");
     let is_retried = |one: &&Operation| match one.outcome {
@@ -63,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_writes_with_a_second_attempt_after_the_step_count() {
+    fn retried_over_counts_only_writes_retried_after_a_step() {
         let operation = |call, from_ms: u64, to_ms: u64| {
             let answer = Answer::Written { height: 1 };
             let outcome = Outcome::Done { returned_ns: to_ms * 1_000_000, answer };

@@ -1,6 +1,6 @@
-//! One round: load and witnesses, faults, recovery, checks.
+//! One round of a chaos test: start the workload and observers, inject faults, heal, and check the history.
 //!
-//! Owns their order. A cluster may serve several rounds; each has its own vaults.
+//! A cluster may serve several rounds; each round uses its own vaults.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,21 +25,21 @@ use super::retries::retried_over;
 use super::witnesses::Witnesses;
 use super::workload::{Load, sdk_client};
 
-/// Longest time of a round besides its faults. Each part is bounded, and this bounds the sum.
+/// Time allowed for a round in addition to its faults. Each phase also has its own timeout.
 const ROUND_EXTRA_MAX: Duration = Duration::from_secs(480);
-/// Longest time for one fault of each kind.
+/// Timeout for injecting one fault of each kind.
 const EACH_KIND_MAX: Duration = Duration::from_secs(240);
-/// Lines of the event log that are shown for a round that does not end.
+/// Number of event log lines printed when a round times out.
 const DIARY_SHOWN: usize = 12;
 const VAULTS: usize = 4;
-/// Load without faults before the first fault.
+/// How long the workload runs before the first fault.
 const CALM: Duration = Duration::from_millis(500);
-/// Longest time after the last fault until every vault accepts a write.
+/// Timeout, after the last fault, for every vault to accept a write.
 const HEALED_MAX: Duration = Duration::from_secs(60);
-/// Longest time after that until the replicas are equal.
+/// Timeout for the replicas to converge after that.
 const LEVEL_MAX: Duration = Duration::from_secs(60);
 const LAST_READER: u32 = 1_001;
-/// Timeout of one of these writes.
+/// Timeout of each write that probes for recovery.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
 
 /// Starts a cluster for a mix: on disks that can lose power if the mix needs them and the machine supports them.
@@ -59,14 +59,14 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     /// How long faults are injected; `None` for one of each kind.
     pub(crate) time: Option<Duration>,
-    /// A fail point that makes every node lie as soon as the vaults exist.
+    /// A fail point that enables a deliberate bug on every node once the vaults exist.
     pub(crate) sabotage: Option<&'static str>,
 }
 
 /// Runs a round and its checks, in bounded time.
 pub(crate) async fn run(nodes: &mut Nodes, plan: Plan) -> Report {
     let (name, seed, sabotage) = (plan.mix.name, plan.seed, plan.sabotage.unwrap_or("no sabotage"));
-    show(format_args!("begins mix {name}, seed {seed}, {sabotage}"));
+    show(format_args!("starting mix {name}, seed {seed}, {sabotage}"));
     let recorder = Arc::new(Recorder::new());
     let round = round(nodes, plan, recorder.clone());
     let time = plan.time.unwrap_or(EACH_KIND_MAX);
@@ -74,10 +74,10 @@ pub(crate) async fn run(nodes: &mut Nodes, plan: Plan) -> Report {
     report.unwrap_or_else(|_| {
         let diary = recorder.records.lock().diary.clone();
         let last = diary[diary.len().saturating_sub(DIARY_SHOWN)..].join("\n");
-        recorder.violation("the round does not end".to_owned());
+        recorder.violation("the round timed out".to_owned());
         let kept = Report::of(&recorder, name, seed, time).keep(&nodes.log_files());
         let kept = kept.display();
-        panic!("mix {name}, seed {seed}, {sabotage} does not end; all is in {kept}; the last was:\n{last}")
+        panic!("mix {name}, seed {seed}, {sabotage} timed out; report saved in {kept}; last events:\n{last}")
     })
 }
 
@@ -106,45 +106,45 @@ async fn round(nodes: &mut Nodes, plan: Plan, recorder: Arc<Recorder>) -> Report
     faults.run(nodes, time).await;
     let time = recorder.elapsed() - begun;
 
-    recorder.note("faults are over");
+    recorder.note("stopped injecting faults");
     let healed_after = heal(nodes, &client, &vaults, (&mut faults, &recorder)).await;
     recorder.stop();
     while let Some(ended) = clients.join_next().await {
         ended.unwrap();
     }
-    recorder.note("clients have ended");
+    recorder.note("stopped clients");
     let retried = retried_over(&faults.steps_ns, &recorder.records.lock().operations);
     recorder.count_many("writes retried over a clock step", retried);
     witnesses.finish_looking().await;
-    recorder.note("witnesses have ended");
+    recorder.note("stopped observers");
     load.read_all(LAST_READER).await;
-    recorder.note("everything is read");
-    // A failed write on a full disk ends the process when its error is handled, which may be only now.
+    recorder.note("finished final reads");
+    // After a failed write on a full disk, the process exits when it handles the error, which may be as late as now.
     faults.notice_ended(nodes).await;
     let holders = if mix.is_elastic() {
         faults.elasticity.settle(nodes, &vaults).await
     } else {
         vaults.iter().map(|vault| (*vault, replicas.clone())).collect()
     };
-    recorder.note("nothing changes any more");
+    recorder.note("replica placement is stable");
     let copies = level(holders).await.unwrap_or_else(|error| {
-        recorder.violation(format!("replicas are not level: {error}"));
+        recorder.violation(format!("replicas did not converge: {error}"));
         Copies::new()
     });
     recorder.note("replicas were compared");
     let heights = copies.iter().map(|(vault, (tip, _))| (*vault, tip.height)).collect();
     witnesses.finish_watching(heights).await;
-    recorder.note("watchers have ended");
+    recorder.note("stopped watchers");
     recorder.count_many("snapshots installed", nodes.snapshots_installed() - installed_before);
     let checks = check(&recorder, &copies).await;
-    recorder.note("all is checked");
+    recorder.note("finished checks");
     faults.elasticity.release(nodes).await;
     let counts = faults.counts;
     let report = Report::of(&recorder, mix.name, seed, time);
     Report { healed_after, faults: counts, checks, ..report }
 }
 
-/// Waits until all nodes serve and every vault accepts a write, and returns how long that took.
+/// Waits until all nodes are ready and every vault accepts a write. Returns the elapsed time.
 async fn heal(
     nodes: &mut Nodes,
     client: &Client,
@@ -154,14 +154,14 @@ async fn heal(
     let begun = Instant::now();
     let mut ready = nodes.wait_ready().await;
     if ready.is_err() {
-        // A node whose disk was full may end after there is room again. Any other end is reported here.
+        // A node whose disk was full may exit after space has been freed. Any other exit is reported as a violation.
         faults.notice_ended(nodes).await;
         ready = nodes.wait_ready().await;
     }
     if let Err(error) = ready {
         recorder.violation(format!("not healed: {error}"));
     }
-    recorder.note("all nodes serve");
+    recorder.note("all nodes are ready");
     wait_until_writable(client, vaults, recorder).await;
     recorder.note("healed");
     begun.elapsed()
@@ -207,7 +207,7 @@ async fn wait_until_writable(client: &Client, vaults: &[VaultRef], recorder: &Re
             };
             if begun.elapsed() > HEALED_MAX {
                 recorder
-                    .violation(format!("vault {vault} takes no write after the faults: {error}"));
+                    .violation(format!("vault {vault} does not accept writes after the faults: {error}"));
                 break;
             }
         }

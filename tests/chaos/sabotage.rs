@@ -1,9 +1,9 @@
-//! Servers that are made to lie, to show that the checkers notice.
+//! Enables deliberate bugs in the servers to show that the checkers detect them.
 //!
-//! Owns the lies: a write acknowledged while it is only in process memory, one acknowledged before the sync, a read
-//! that waits for nothing, and a leader that does not check whether it still leads. SIGKILL does not lose the page
-//! cache, so the first lie keeps rows from the operating system, and the second needs power cuts. Each must cause a
-//! violation of its kind, or the other tests here are worth nothing.
+//! The bugs are: acknowledging a write that is only in process memory, acknowledging a write before fsync, serving a
+//! read from any replica, and serving a read without confirming leadership. SIGKILL does not drop the page cache, so
+//! the first bug withholds rows from the operating system, and the second needs power cuts. Each must cause a violation
+//! of the expected kind; otherwise a passing chaos test would prove nothing.
 
 use std::time::Duration;
 
@@ -18,17 +18,17 @@ const EARLY_ACK: &str = "sabotage::early_ack";
 const UNSYNCED_ACK: &str = "sabotage::unsynced_ack";
 /// Serves linearizable reads from the local state of any node.
 const STALE_READ: &str = "sabotage::stale_read";
-/// Serves linearizable reads from the local state of a node that leads or believes that it does.
+/// Serves linearizable reads from the local state of any node that considers itself the leader.
 const NO_BARRIER: &str = "sabotage::no_barrier";
-/// How long faults are injected in a round: most lies are noticed after the first fault.
+/// How long faults are injected in a round. Most bugs are detected after the first fault.
 const TIME: Duration = Duration::from_secs(3);
-/// Number of rounds within which a lie must be detected.
+/// Number of rounds within which a bug must be detected.
 const ROUNDS_MAX: u64 = 12;
 
-/// All nodes are killed at once: what none of them has written is gone.
+/// Kills all nodes at once, which loses data that none of them has written.
 static KILLS_OF_ALL: Mix =
     Mix { name: "sabotaged-kills", kinds: &[(Kind::KillAll, 1)], overlaps: false };
-/// All nodes lose power at once: what none of them has synced is gone.
+/// Cuts power to all nodes at once, which loses data that none of them has synced.
 static POWER_CUTS: Mix =
     Mix { name: "sabotaged-power", kinds: &[(Kind::PowerCut, 1)], overlaps: false };
 /// One node falls behind for a while and serves reads.
@@ -41,14 +41,14 @@ static CUTS: Mix = Mix {
 /// A frozen leader resumes as if it still led.
 static PAUSES: Mix = Mix { name: "sabotaged-pauses", kinds: &[(Kind::Pause, 1)], overlaps: false };
 
-/// Signs of an acknowledged write that was lost. If replicas then disagree forever, no chain can be read back from all
-/// of them, and only the reads that missed the write show it.
+/// Violation texts that indicate the loss of an acknowledged write. If replicas then diverge permanently, the chains
+/// cannot be read back, and only the reads that missed the write reveal it.
 const LOST: &[&str] = &["lost write", "not linearizable"];
 const STALE: &[&str] = &["not linearizable"];
 
-/// Runs rounds with a lie until one has a violation that contains one of these words. A round needs one wrong read,
-/// which happens by chance, so there may be several rounds; the last one must detect it. Each has its own cluster,
-/// because a lie may leave one that cannot continue.
+/// Runs rounds with a bug enabled until one reports a violation that contains one of `words`. Detection depends on a
+/// well-timed read, so it may take several rounds. Each round gets a new cluster, because the bug may leave the
+/// previous one unusable.
 async fn assert_noticed(point: &'static str, mix: &'static Mix, words: &[&str]) {
     for seed in 1..=ROUNDS_MAX {
         let mut nodes = cluster_for(mix).await;
@@ -60,11 +60,11 @@ async fn assert_noticed(point: &'static str, mix: &'static Mix, words: &[&str]) 
             all.find(|reported| words.iter().any(|words| reported.contains(words)))
         {
             let first_line = violation.lines().next().unwrap_or_default();
-            return show(format_args!("{point} is noticed, {found} violations: {first_line}"));
+            return show(format_args!("detected {point}, {found} violations: {first_line}"));
         }
         show(&report);
     }
-    panic!("nobody noticed: no violation of {ROUNDS_MAX} rounds says {words:?}");
+    panic!("bug not detected: no violation in {ROUNDS_MAX} rounds contains {words:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

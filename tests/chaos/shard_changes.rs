@@ -1,7 +1,6 @@
-//! Shards that come and go, and vaults that move between them, by the calls that operators use.
+//! Splits and merges shards and moves vaults, through the operator API.
 //!
-//! Owns which shards and vaults are taken. A change that is stopped half-way leaves every vault with one owner, so none
-//! is repeated.
+//! An interrupted change leaves every vault with exactly one owner, so changes are not retried.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +14,14 @@ use rand::rngs::StdRng;
 use super::mixes::Kind;
 use super::recorder::Recorder;
 
-/// The longest expected pause at which a hand-over begins, in milliseconds: test machines are slow.
+/// Maximum estimated write pause that a move may have, in milliseconds. It is generous because test machines are slow.
 pub(crate) const PAUSE_MAX_MS: u32 = 10_000;
 const VAULTS_AT_ONCE: usize = 64;
-/// No shard is split while there are so many.
+/// No shard is split once there are this many.
 const SHARDS_MAX: usize = 8;
 const CHANGE_MAX: Duration = Duration::from_secs(60);
 
-/// Makes one change, and records whether it was made.
+/// Attempts one change and records the outcome.
 pub(crate) async fn change(
     (client, recorder): (Client, Arc<Recorder>),
     kind: Kind,
@@ -36,19 +35,19 @@ pub(crate) async fn change(
         }
     };
     let changed = tokio::time::timeout(CHANGE_MAX, changing).await;
-    match changed.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
+    match changed.unwrap_or_else(|_| Err("timed out".to_owned())) {
         Ok(what) => {
             recorder.count("shard changes");
             recorder.note(&what);
         }
         Err(why) => {
-            recorder.count("shard changes stopped");
-            recorder.note(&format!("no {kind:?}: {why}"));
+            recorder.count("shard changes aborted");
+            recorder.note(&format!("{kind:?} failed: {why}"));
         }
     }
 }
 
-/// Gives half of a shard's vaults to a new shard.
+/// Moves half of a shard's vaults to a new shard.
 async fn split(client: &Client, random: &mut StdRng) -> Result<String, String> {
     let shards = data_shards(client).await?;
     if shards.len() >= SHARDS_MAX {
@@ -59,27 +58,27 @@ async fn split(client: &Client, random: &mut StdRng) -> Result<String, String> {
     let vaults = client.shard_vaults(source).await.map_err(text)?;
     let half: Vec<VaultRef> = vaults.into_iter().skip(1).step_by(2).collect();
     hand_over(client, &half, target).await?;
-    Ok(format!("shard {source} gave {} vaults to shard {target}", half.len()))
+    Ok(format!("moved {} vaults from shard {source} to shard {target}", half.len()))
 }
 
-/// Gives all vaults of a shard to another one, and removes it.
+/// Moves all vaults of a shard to another one, and removes it.
 async fn merge(client: &Client, random: &mut StdRng) -> Result<String, String> {
     let (source, target) = siblings(&data_shards(client).await?, random)?;
     let vaults = client.shard_vaults(source).await.map_err(text)?;
     hand_over(client, &vaults, target).await?;
     match client.remove_shard(source).await.map_err(text)? {
         Some(obstacle) => Err(obstacle),
-        None => Ok(format!("shard {source} is removed, shard {target} has its vaults")),
+        None => Ok(format!("merged shard {source} into shard {target}")),
     }
 }
 
-/// Gives some vaults of a shard to another one.
+/// Moves some vaults of a shard to another one.
 async fn shuffle(client: &Client, random: &mut StdRng) -> Result<String, String> {
     let (source, target) = siblings(&data_shards(client).await?, random)?;
     let mut vaults = client.shard_vaults(source).await.map_err(text)?;
     vaults.retain(|_| random.random());
     hand_over(client, &vaults, target).await?;
-    Ok(format!("shard {source} gave {} vaults to shard {target}", vaults.len()))
+    Ok(format!("moved {} vaults from shard {source} to shard {target}", vaults.len()))
 }
 
 async fn hand_over(client: &Client, vaults: &[VaultRef], target: ShardId) -> Result<(), String> {
@@ -89,9 +88,9 @@ async fn hand_over(client: &Client, vaults: &[VaultRef], target: ShardId) -> Res
         if let Some(obstacle) = moved.obstacle {
             return Err(obstacle);
         }
-        // One of the shards has changed its nodes meanwhile.
+        // The replica set of one of the shards changed concurrently.
         if let Some(step) = moved.steps.first() {
-            return Err(format!("the vaults go to other nodes in the background: {step}"));
+            return Err(format!("the vaults are being relocated to other nodes in the background: {step}"));
         }
     }
     Ok(())

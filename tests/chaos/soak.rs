@@ -1,6 +1,6 @@
-//! Rounds of faults: one with each kind in every test run, and as many of any mix as wanted with `cargo xtask chaos`.
+//! Entry points of the chaos tests: one round with every kind of fault, and the soak test behind `cargo xtask chaos`.
 //!
-//! Owns the choice of mixes, seeds and durations. A failed round saves its report and prints where.
+//! A failed round saves its report and prints the path.
 
 use std::time::{Duration, Instant};
 
@@ -39,20 +39,20 @@ pub(crate) async fn must_hold(
     report
 }
 
-/// Prints a report. Fails if it has any violation, and prints where everything is.
+/// Prints a report. If it has violations, saves it and panics with its path.
 pub(crate) fn must_be_clean(report: &Report, nodes: &Nodes) {
     show(report);
     let count = report.records.violations.len();
     if count > 0 {
         let kept = report.keep(&nodes.log_files());
-        panic!("{count} violations; everything is in {}", kept.display());
+        panic!("{count} violations; report saved in {}", kept.display());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make test-all"]
 async fn every_kind_of_fault_is_survived() {
-    // Where nodes come and go, a round waits until replicas have moved, for up to minutes. That has long runs only.
+    // The elastic mix waits up to minutes for replicas to move, so it runs only in soak tests.
     let all = Mix::by_name("all").expect("it is in the table");
     let mut nodes = cluster_for(all).await;
     nodes.assert_cuts_cut().await;
@@ -67,7 +67,7 @@ async fn every_kind_of_fault_is_survived() {
 async fn soak() {
     let setting = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set"));
     let name = setting(MIX_VARIABLE);
-    let mix = Mix::by_name(&name).unwrap_or_else(|| panic!("there is no mix {name}"));
+    let mix = Mix::by_name(&name).unwrap_or_else(|| panic!("unknown mix {name}"));
     let minutes: u32 = setting(MINUTES_VARIABLE).parse().expect("minutes are a number");
     let (begun, time) = (Instant::now(), Duration::from_secs(60) * minutes);
     let first_seed = seed();

@@ -1,7 +1,7 @@
-//! Observers beside the writing clients: watchers of blocks, readers of each replica's tip, and a client that verifies
+//! Observers that run alongside the workload: block watchers, pollers of each replica's tip, and a client that verifies
 //! proofs.
 //!
-//! Owns what they record. A proof that does not verify is a violation; a missing answer is not.
+//! A proof that fails verification is a violation; a request that gets no response is not.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use super::workload::{Load, sdk_client, sdk_config};
 
 const TIP_EVERY: Duration = Duration::from_millis(40);
 const PROOF_EVERY: Duration = Duration::from_millis(60);
-/// How often a watcher checks whether it may end.
+/// How often a watcher checks whether it can stop.
 const WATCH_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest time until a watcher has received the last block.
+/// Timeout for a watcher to receive the last block.
 const WATCH_MAX: Duration = Duration::from_secs(30);
 pub(crate) const WATCH_FROM: u64 = 1;
 
@@ -65,7 +65,7 @@ impl Witnesses {
         Witnesses { tasks, watchers, last_heights }
     }
 
-    /// Waits until the polling observers have noticed the stop and ended.
+    /// Waits for the polling observers to stop.
     pub(crate) async fn finish_looking(&mut self) {
         while let Some(ended) = self.tasks.join_next().await {
             ended.unwrap();
@@ -188,13 +188,13 @@ impl Verifier {
 
     fn check(&self, vault: VaultRef, error: &ClientError) {
         let recorder = &self.load.recorder;
-        recorder.count("verified reads unanswered");
+        recorder.count("verified reads failed");
         match error {
             ClientError::Verification(refused) if self.is_wrong_time(refused) => {
-                recorder.count("notes of a wrong time");
+                recorder.count("checkpoints rejected for clock skew");
             }
             ClientError::Verification(refused) => {
-                recorder.violation(format!("a proof of vault {vault} does not hold: {refused}"));
+                recorder.violation(format!("a proof of vault {vault} failed verification: {refused}"));
             }
             ClientError::VaultAbsent(_)
             | ClientError::Malformed(_)
@@ -205,7 +205,7 @@ impl Verifier {
         }
     }
 
-    /// True if only a signature's time is wrong, as a consequence of wrong clocks.
+    /// True if injected clock skew can explain the verification error.
     fn is_wrong_time(&self, refused: &VerificationError) -> bool {
         let by_time = matches!(
             refused,

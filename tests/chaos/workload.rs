@@ -1,7 +1,6 @@
-//! Clients that write and read a few keys of a few vaults and record the answers.
+//! The workload: clients that read and write a few keys in a few vaults and record each outcome.
 //!
-//! Owns the calls and what a failed one means. Every value is written by one operation only, so that a read identifies
-//! the write that it saw.
+//! Every written value is unique, so a read identifies the write that it observed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,14 +26,14 @@ pub(crate) const CLIENTS_PER_VAULT: u32 = 3;
 const KEYS: u32 = 3;
 /// After this time clients switch to other keys, so that no key's history becomes too long to check.
 const KEYS_USED_FOR: Duration = Duration::from_secs(8);
-/// Shortest and longest pause of a client between two requests.
+/// Range of a client's delay between two requests.
 const PAUSE_MS: (u64, u64) = (5, 60);
 /// Timeout of a call, including retries.
 pub(crate) const CALL_MAX: Duration = Duration::from_secs(4);
 pub(crate) const ATTEMPT_MAX: Duration = Duration::from_millis(900);
 /// Timeout of the final reads. They must succeed, however slow the machine's disk is.
 const LAST_READ_MAX: Duration = Duration::from_secs(60);
-/// Timeout of one impatient client per vault, which often does not learn the outcome of its writes.
+/// Short timeout for one client per vault, so that many of its writes have an unknown outcome.
 const IMPATIENT_MAX: Duration = Duration::from_millis(250);
 
 /// State that all clients of a round share.
@@ -56,7 +55,7 @@ impl Load {
         Arc::new(Load { recorder, vaults, addresses, last_seen: Mutex::default() })
     }
 
-    /// Starts all clients. Each ends after its current call when the recorder stops.
+    /// Starts all clients. Each finishes its current call and exits when the recorder stops.
     pub(crate) fn start(self: &Arc<Load>, seed: u64) -> JoinSet<()> {
         let mut clients = JoinSet::new();
         for &vault in &self.vaults {
@@ -83,7 +82,7 @@ impl Load {
         self.last_seen.lock().get(&(vault, key.to_owned())).cloned()
     }
 
-    /// Reads every key that was ever used once more, without faults: every acknowledged write must be visible.
+    /// Reads every key that was used, after the faults are healed. Every acknowledged write must be visible.
     pub(crate) async fn read_all(self: &Arc<Load>, client_number: u32) {
         let operations = self.recorder.records.lock().operations.clone();
         let used: BTreeSet<(VaultRef, String)> =
@@ -229,9 +228,9 @@ impl LoadClient {
                     Outcome::Unknown
                 }
             },
-            // A malformed answer says nothing about the outcome.
+            // A malformed response leaves the outcome unknown.
             Err(ClientError::Malformed(field)) => {
-                recorder.violation(format!("the answer to a write lacks {field}"));
+                recorder.violation(format!("write response is missing {field}"));
                 Outcome::Unknown
             }
             Err(error) if error.outcome_unknown() => Outcome::Unknown,
@@ -285,6 +284,6 @@ async fn read_through(
     match tokio::time::timeout(ATTEMPT_MAX, reads.read(request)).await {
         Ok(Ok(answer)) => Ok(answer.into_inner().value),
         Ok(Err(status)) => Err(status.to_string()),
-        Err(_) => Err("no answer in time".to_owned()),
+        Err(_) => Err("timed out".to_owned()),
     }
 }

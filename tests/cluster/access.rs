@@ -1,4 +1,4 @@
-//! A closed cluster: certificates of clients, roles, the node's own socket, and what everybody still sees.
+//! Authorization: client certificates, roles, the node's local socket, and the endpoints that remain public.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,7 @@ fn not_permitted() -> (Code, String) {
     (Code::PermissionDenied, "NOT_PERMITTED".to_owned())
 }
 
-/// Makes certificates for development and returns their directory.
+/// Generates development certificates and returns their directory.
 fn certificates(folder: &Path, name: &str) -> String {
     let tool = Tool::offline(folder);
     let made = tool.json(&format!("certs dev {name}"));
@@ -53,15 +53,15 @@ fn protected_methods() -> Vec<(MethodDescriptor, &'static method::Rpc)> {
 pub(super) async fn refusal(line: &Line, rpc: &method::Rpc, body: Vec<u8>) -> Status {
     match line.call(rpc.path, frame(&body), &[], rpc.has_answer_stream).await {
         Ok(ServerAnswer::Status(status)) => status,
-        _ => panic!("{} is answered", rpc.path),
+        _ => panic!("{} was not rejected", rpc.path),
     }
 }
 
-/// Calls every method that names a vault with one for which the caller has no role.
+/// Asserts that every vault-scoped method rejects a vault on which the caller has no role.
 async fn assert_other_vaults_are_closed(line: &Line, other: VaultRef) {
     let mut checked = 0;
     for (method, rpc) in protected_methods().iter().filter(|(method, rpc)| {
-        // A stream is refused message by message.
+        // Client streams are rejected per message.
         rpc.names_vault && !method.is_client_streaming() && rpc.permission != Permission::AnyRole
     }) {
         let mut message = DynamicMessage::new(method.input());
@@ -78,7 +78,7 @@ async fn assert_other_vaults_are_closed(line: &Line, other: VaultRef) {
     assert!(checked > 30, "{checked}");
 }
 
-/// Calls what is for nodes, without their proof.
+/// Asserts that node-to-node methods reject callers without node credentials.
 async fn assert_nodes_prove_who_they_are(line: &Line) {
     let is_protected = |rpc: &&method::Rpc| {
         let peer = rpc.path.strip_prefix("/ledger.internal.v1.Peer/");
@@ -94,7 +94,7 @@ async fn assert_nodes_prove_who_they_are(line: &Line) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_closed_cluster_obeys_its_grants() {
+async fn authorization_enforces_grants() {
     if !may_be_open() {
         return;
     }
@@ -123,7 +123,7 @@ async fn a_closed_cluster_obeys_its_grants() {
     tool.says("access enable --tls certs/admin");
     tool.refuses("access remove cert:admin --tls certs/admin", 1, &["nobody could administer"]);
 
-    // Everybody has the role of a writer of one vault, on every node.
+    // Every node treats plaintext clients as writers of one vault.
     for server in &cluster.servers {
         let line = Line::open(&server.address()).await;
         let list = method::LIST_GRANTS.rpc();
@@ -131,7 +131,7 @@ async fn a_closed_cluster_obeys_its_grants() {
             refused if refused == not_permitted() => Ok(()),
             other => Err(other),
         };
-        eventually("the node knows that the cluster is closed", closed).await;
+        eventually("the node enforces authorization", closed).await;
         assert_other_vaults_are_closed(&line, other).await;
         assert_nodes_prove_who_they_are(&line).await;
         for path in ["/", "/page/vaults", "/log/ns/1/vault/0/0/checkpoint"] {
@@ -143,10 +143,10 @@ async fn a_closed_cluster_obeys_its_grants() {
     writers_keep_to_their_vault(&cluster, own, other).await;
     certificates_say_who_comes(&cluster, &directory, own, other).await;
 
-    // A node knows that the cluster is closed before it hears of the others.
+    // A restarted node enforces authorization before it has contacted its peers.
     (0..3).for_each(|number| cluster.servers[number].kill());
     cluster.servers[2].resume().unwrap();
-    eventually("a lone node knows who has a role", async || cluster.node(2).status().await).await;
+    eventually("an isolated node applies its stored grants", async || cluster.node(2).status().await).await;
     let line = Line::open(&cluster.servers[2].address()).await;
     assert_eq!(why(&refusal(&line, &method::LIST_GRANTS.rpc(), Vec::new()).await), not_permitted());
     for number in [0, 1] {
@@ -154,20 +154,20 @@ async fn a_closed_cluster_obeys_its_grants() {
     }
     cluster.assert_ready().await;
 
-    // Whoever may use a node's socket may do everything.
+    // Callers on a node's local socket have full access.
     let data = cluster.servers[1].spec().data_dir.display().to_string();
     let local = Tool::offline(folder.path());
     assert_eq!(local.json(&format!("access whoami --data-dir {data}"))["identity"], "local");
     local.says(&format!("access disable --data-dir {data}"));
     let open = async || tool.tries("access list");
-    eventually("the cluster is open again", open).await;
+    eventually("authorization is disabled again", open).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_closed_cluster_replaces_its_voters() {
+async fn authorization_allows_voter_replacement() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start_as(3, |spec| {
-        // The others reach a node at another address than it does itself, as in pods.
+        // As in Kubernetes pods, the advertised address differs from the listen address.
         let advertised = format!("localhost:{}", spec.grpc_addr.port());
         spec.environment.push(("LEDGER_ADVERTISE_ADDR".to_owned(), advertised));
         spec.environment.push((SPEED.0.to_owned(), SPEED.1.to_owned()));
@@ -184,7 +184,7 @@ async fn a_closed_cluster_replaces_its_voters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_away_lets_nobody_in_until_it_knows_the_mode() {
+async fn restarted_node_rejects_clients_until_it_learns_the_access_mode() {
     if !may_be_open() {
         return;
     }
@@ -198,13 +198,13 @@ async fn a_node_that_was_away_lets_nobody_in_until_it_knows_the_mode() {
         Err(status) if status.contains("who may do what") => Ok(()),
         other => Err(format!("{other:?}")),
     };
-    eventually("the node does not take its old copy for the truth", refused).await;
+    eventually("the node does not trust its stale metadata", refused).await;
     (0..2).for_each(|number| cluster.servers[number].resume().unwrap());
     cluster.assert_ready().await;
     assert!(cluster.metric(2, "ledger_access_is_closed").await > 0.0);
 }
 
-/// Forwarded writes and streams too.
+/// Asserts that a writer can write only to its own vault, including through forwarding and streams.
 async fn writers_keep_to_their_vault(cluster: &Cluster, own: VaultRef, other: VaultRef) {
     for node in cluster.nodes() {
         node.put_in_time(own, "a", b"1").await;
@@ -259,14 +259,14 @@ async fn tenants_prove_only_their_own_name(
         let read = tool.json(&format!("--trust-on-first-use get -n {namespace} -v 1 --key a"));
         assert_eq!(read["namespace_name"], "acme", "{read}");
     }
-    // The name goes to another tenant.
+    // Reassign the name to another tenant.
     admin.rename_namespace(acme, "renamed").await.unwrap();
     admin.rename_namespace(rival, "acme").await.unwrap();
     assert_eq!(tenant.verified_namespace_id("renamed").await.unwrap(), acme);
     tool.refuses("get -n acme -v 1 --key a", 1, &["you have no role in it"]);
 }
 
-/// Clients with certificates verify answers, lose what is taken from them, and must come from a known authority.
+/// Asserts that clients with certificates can verify reads, lose access when a grant is removed, and need a trusted CA.
 async fn certificates_say_who_comes(
     cluster: &Cluster,
     directory: &str,
@@ -293,7 +293,7 @@ async fn certificates_say_who_comes(
     eventually("a reader verifies what it reads", verified).await;
     let unread = reader.read(own, "a", Consistency::Eventual).await;
     assert_eq!(reason(unread), Reason::NotPermitted);
-    // Who verifies needs some of the metadata, and gets no more of it.
+    // A verifying client may read the metadata that verification needs, and no other.
     let secret = [StateKey::entity("sequence/namespace")];
     let unread = reader.verified_get(VaultRef::SYSTEM, &secret, Default::default()).await;
     assert_eq!(reason(unread), Reason::NotPermitted);
@@ -311,10 +311,10 @@ async fn certificates_say_who_comes(
     let ended = tokio::time::timeout(Duration::from_secs(30), heard).await.unwrap().unwrap();
     assert_eq!(ended.reason(), Some(&Reason::NotPermitted), "{ended}");
 
-    // The nodes take over new certificates by themselves, and then distrust the earlier authority.
+    // Nodes reload certificates automatically, and then no longer trust the previous CA.
     let strangers = certificates(Path::new(directory).parent().unwrap(), "others");
     let stranger = || config(cluster.addresses(), &format!("{strangers}/admin"));
-    assert!(Client::connect(stranger()).await.is_err(), "another authority vouches for the nodes");
+    assert!(Client::connect(stranger()).await.is_err(), "the nodes' certificates are from another CA");
     for file in ["tls.crt", "tls.key", "ca.crt"] {
         fs::copy(format!("{strangers}/node/{file}"), format!("{directory}/node/{file}")).unwrap();
     }

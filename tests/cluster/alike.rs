@@ -1,4 +1,4 @@
-//! Checks that replicas are equal.
+//! Asserts that replicas have identical contents.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ pub(crate) async fn assert_hold_the_same(replicas: &[Replica], tips: &BTreeMap<V
         for replica in &replicas[1..] {
             let found = held(replica, vault, tip).await;
             assert_eq!(found.headers, expected.headers, "headers of {vault} at {replica}");
-            assert!(found == expected, "{replica} holds something else of vault {vault}");
+            assert!(found == expected, "contents of vault {vault} differ on {replica}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! What unknown peers can do with nothing but a port: exhaust memory, threads, connections or files. Each attack runs
-//! against real processes while an honest client is served.
+//! Denial-of-service attacks by unauthenticated clients, which try to exhaust memory, threads, connections or file
+//! descriptors. Each attack runs against real processes while an honest client must still be served.
 
 mod all_at_once;
 pub(crate) mod attacker;
@@ -20,18 +20,18 @@ use attacker::{
 use honest::HonestClient;
 
 const MIB: u64 = 1 << 20;
-/// Upper bound for nearly all rounds of an honest client, on a small machine that may also be running a build.
+/// Bound on an honest client's p95 latency, on a small machine that may also be running a build.
 const HONEST_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_of_millions_of_elements_are_refused_before_they_take_memory() {
+async fn element_bomb_is_rejected_before_decoding() {
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("bombs", 1).await[0];
     let (server, address) = (&cluster.servers[0], cluster.servers[0].spec().grpc_addr);
     let honest = HonestClient::of(server.address(), vault);
     let attacker = Line::open_from(address, ELSEWHERE).await.unwrap();
     let before = peak_bytes(server);
-    // Operations, their shards, keys, stream messages, frames between nodes, and an unknown field.
+    // Repeated fields: operations, batches, keys and stream messages, and an unknown field.
     let bombs = [
         ("/ledger.v1.WriteService/Write", 5),
         ("/ledger.v1.WriteService/BatchWrite", 5),
@@ -64,11 +64,11 @@ async fn held_bytes(cluster: &Cluster) -> u64 {
 }
 
 async fn assert_given_back(cluster: &Cluster) {
-    until("the memory is given back", || held_bytes(cluster), |bytes| *bytes < MIB).await;
+    until("the request memory is released", || held_bytes(cluster), |bytes| *bytes < MIB).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bodies_that_never_end_take_a_part_of_the_memory_and_not_for_long() {
+async fn incomplete_request_bodies_have_bounded_memory_and_time_out() {
     const MEMORY: u64 = 64 * MIB;
     const SILENT: usize = 10;
     let memory = MEMORY.to_string();
@@ -79,7 +79,7 @@ async fn bodies_that_never_end_take_a_part_of_the_memory_and_not_for_long() {
     let honest = HonestClient::of(server.address(), vault);
     let before = peak_bytes(server);
     let begun = Instant::now();
-    // These never get as far as a request.
+    // These connections never send a complete request.
     let http = server.spec().http_addr;
     let _silent = [
         Crowd::open(address, ELSEWHERE, SILENT, b"").await.unwrap(),
@@ -90,7 +90,7 @@ async fn bodies_that_never_end_take_a_part_of_the_memory_and_not_for_long() {
         attacks.push(HeldBodies::open(address, path, 100).await.unwrap());
     }
     let (mut refused, mut late) = (0, 0);
-    // Requests on the stream may stay for a minute.
+    // Requests on the streaming method may stay open for a minute.
     while let Some(status) = attacks[0].ended.join_next().await {
         match why(&status.unwrap().unwrap()) {
             (Code::ResourceExhausted, reason) if reason == "OVERLOADED" => refused += 1,
@@ -103,7 +103,7 @@ async fn bodies_that_never_end_take_a_part_of_the_memory_and_not_for_long() {
     assert!(held_bytes(&cluster).await <= MEMORY);
     let grown = peak_bytes(server) - before;
     assert!(grown < 3 * MEMORY, "{} MiB", grown / MIB);
-    // There was always room for other requests, even large ones.
+    // Memory remains available for other requests, even large ones.
     cluster.node(0).put(vault, "large", &vec![7; MIB as usize]).await.unwrap();
     honest.assert_served(HONEST_TIME_MAX).await;
     drop(attacks);
@@ -116,7 +116,7 @@ async fn bodies_that_never_end_take_a_part_of_the_memory_and_not_for_long() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_that_nobody_reads_take_a_part_of_the_memory() {
+async fn unread_responses_have_bounded_memory() {
     const MEMORY: u64 = 64 * MIB;
     let memory = MEMORY.to_string();
     let cluster = Cluster::start_with(1, &[("LEDGER_REQUEST_MEMORY_BYTES", &memory)]).await;
@@ -155,10 +155,10 @@ async fn unread_relayed_streams_do_not_block_forwarded_requests() {
     let unread =
         UnreadAnswers::open(address, "/ledger.v1.Ledger/ExportBulk", &export, 4).await.unwrap();
     assert_eq!(unread.bodies.len(), 4, "{:?}", unread.refused);
-    // As many bytes as the exports have, so that these fill their flow-control windows meanwhile.
+    // Read as many bytes as the exports contain, so that they have time to fill their flow-control windows.
     let node = cluster.node(follower);
     for _ in 0..48 {
-        // Shorter than the time after which a node ends an unread stream.
+        // Shorter than the timeout after which a node closes an unread stream.
         let read = eventually("a forwarded read", || node.read(vault, "large/0"));
         tokio::time::timeout(WAIT_MAX / 2, read).await.expect("the read is blocked");
     }
@@ -176,7 +176,7 @@ async fn restart_with_files(cluster: &mut Cluster, number: usize, files: usize) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn crowds_of_idle_connections_leave_files_to_the_store_and_places_to_others() {
+async fn idle_connection_flood_does_not_starve_store_or_clients() {
     const FILES: usize = 256;
     // Small buffers, so that the store opens new files all the time.
     let mut cluster = Cluster::start_with(3, &[("LEDGER_WRITE_BUFFER_BYTES", "1048576")]).await;
@@ -216,13 +216,13 @@ fn processor_ticks(process: u32) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_free_descriptor_rests_and_goes_on_when_there_is_one() {
+async fn accept_backs_off_and_recovers_from_descriptor_exhaustion() {
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("descriptors", 1).await[0];
     let process = cluster.servers[0].process_id().unwrap();
     let pid = Pid::from_raw(i32::try_from(process).unwrap());
     let open = std::fs::read_dir(format!("/proc/{process}/fd")).unwrap().count() as u64;
-    // Fewer than are already open.
+    // Set the limit below the number of descriptors that are already open.
     let few = Rlimit { current: Some(open / 2), maximum: getrlimit(Resource::Nofile).maximum };
     let before = prlimit(pid, Resource::Nofile, few).unwrap();
     let grpc = cluster.servers[0].spec().grpc_addr;
@@ -230,7 +230,7 @@ async fn a_node_without_a_free_descriptor_rests_and_goes_on_when_there_is_one() 
     let used = processor_ticks(process);
     tokio::time::sleep(Duration::from_secs(3)).await;
     let used = processor_ticks(process) - used;
-    assert!(used < 60, "{used} hundredths of a second in three");
+    assert!(used < 60, "used {used} CPU ticks (10 ms each) in three seconds");
     prlimit(pid, Resource::Nofile, before).unwrap();
     cluster.node(0).put_in_time(vault, "after", b"1").await;
     let text = cluster.metrics(0).await;
@@ -239,7 +239,7 @@ async fn a_node_without_a_free_descriptor_rests_and_goes_on_when_there_is_one() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn too_much_metadata_is_refused_with_a_reason() {
+async fn oversized_request_metadata_is_rejected_with_reason() {
     /// Size of the other headers of `raw_call`, as the limit counts it: names, values, and 32 bytes per pair.
     const OTHERS: usize = "content-typeapplication/grpctetrailersx-much".len() + 3 * 32;
     let cluster = Cluster::start_with(3, &[("LEDGER_SHARDS", "1")]).await;
@@ -277,7 +277,7 @@ mod unread {
     const STREAMS: usize = 100;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn streams_that_nobody_reads_take_a_part_of_the_memory_and_give_their_places_back() {
+    async fn unread_streams_have_bounded_memory_and_release_their_permits() {
         const MEMORY: u64 = 64 * MIB;
         let (memory, points) = (MEMORY.to_string(), Points::new());
         let settings = [("LEDGER_REQUEST_MEMORY_BYTES", memory.as_str()), points.setting()];

@@ -62,7 +62,7 @@ fn tamper(cluster: &Cluster, node: usize, vault: VaultRef, key: &str) -> u64 {
     height
 }
 
-/// Follows the vault while it is written to, until a signal ends the command.
+/// Runs `audit --follow` during a write, then stops it with SIGTERM.
 async fn follows(tool: &Tool, client: &Client, vault: VaultRef) {
     let (namespace, number) = (vault.namespace.0, vault.vault.0);
     let line =
@@ -96,7 +96,7 @@ async fn follows(tool: &Tool, client: &Client, vault: VaultRef) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_audit_reports_a_changed_replica_from_a_node_that_is_down() {
+async fn audit_distinguishes_tampered_from_unavailable_replica() {
     let mut cluster = Cluster::start(3).await;
     let tool = Tool::of(&cluster);
     let client = cluster.client().await;

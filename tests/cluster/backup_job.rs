@@ -1,7 +1,7 @@
-//! The nightly job of `deploy/flux/components/backups`: the script of its manifest, executed by the shell and in the
-//! environment that the manifest names. Only the volume and the cluster's address are others.
+//! Tests the nightly job in `deploy/flux/components/backups` against what the operators' guide promises.
 //!
-//! Owns what the guide promises about the files on that volume. Must never have a copy of the script.
+//! The script, shell and environment are read from the manifest, so that the test cannot drift from it. Only the volume
+//! and the cluster address are substituted.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ const MANIFEST: &str = "deploy/flux/components/backups/cronjob.yaml";
 const SERVICE: &str = "deploy/flux/apps/base/ledger/service.yaml";
 /// How many snapshots the guide promises to keep.
 const KEPT: usize = 14;
-/// A tool whose snapshots get a byte too many, as on a bad disk.
+/// A CLI wrapper that corrupts each snapshot by appending a byte.
 const DAMAGING_TOOL: &str = r#"#!/bin/sh
 "$REAL_TOOL" "$@" || exit
 if [ "$2" = create ]; then printf x >>"$3"; fi
@@ -29,7 +29,7 @@ fn expanded(text: &str, environment: &[(String, String)]) -> String {
     environment.iter().fold(text.to_owned(), replace)
 }
 
-/// The job with a volume of its own.
+/// The backup job with its own volume.
 struct Job {
     volume: PathBuf,
     /// Program and arguments.
@@ -66,7 +66,7 @@ impl Job {
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
     }
 
-    /// The job's process. `programs` come before those of the system.
+    /// Builds the job's command, with `programs` at the front of `PATH`.
     fn command(&self, endpoints: &str, programs: &Path) -> Command {
         let path = std::env::var("PATH").unwrap();
         let mut command = Command::new(&self.words[0]);
@@ -75,7 +75,7 @@ impl Job {
             command.env(name, value);
         }
         command.env("PATH", format!("{}:{path}", programs.display()));
-        // The image names a directory that the job cannot write: its root is read-only.
+        // The image sets a state directory that the job cannot write to, because its root file system is read-only.
         command.env("LEDGER_STATE_DIR", "/proc/ledger").env("LEDGER_ENDPOINTS", endpoints);
         command
     }
@@ -84,7 +84,7 @@ impl Job {
         self.command(endpoints, tool_program().parent().unwrap()).output().unwrap()
     }
 
-    /// Runs the job, which must succeed, and returns the file that it made.
+    /// Runs the job, which must succeed, and returns the name of the file that it created.
     fn makes(&self, tool: &Tool) -> String {
         let before = self.files();
         let output = self.run(&tool.endpoints);
@@ -97,12 +97,12 @@ impl Job {
     }
 }
 
-/// Names of snapshots that were made in this year, the oldest first.
+/// Snapshot file names dated in `year`, oldest first.
 fn snapshots_of(year: u32, count: usize) -> Vec<String> {
     (1..=count).map(|day| format!("ledger-{year}01{day:02}T021700Z.tar.gz")).collect()
 }
 
-/// The manifest's address is that of the service for clients.
+/// Asserts that the manifest points at the client service.
 fn the_job_asks_the_service(job: &Job) {
     let service = document(SERVICE);
     let port = service["spec"]["ports"][0]["port"].as_u64().unwrap();
@@ -111,13 +111,13 @@ fn the_job_asks_the_service(job: &Job) {
     assert!(job.environment.contains(&expected), "{:?}", job.environment);
 }
 
-/// Snapshots are made, and the oldest ones removed. The tool's cluster runs.
+/// The job creates a snapshot and deletes the oldest ones. Requires a running cluster.
 pub(super) fn the_nightly_job_keeps_the_newest_snapshots(tool: &Tool) {
     let job = Job::new(tool.folder.join("nightly"));
     the_job_asks_the_service(&job);
     let old = snapshots_of(2001, 20);
     old.iter().for_each(|name| job.put(name));
-    // What jobs left that were killed, or whose file was not sound.
+    // Leftovers of jobs that were killed or that produced a corrupt file.
     job.put("ledger-20010121T021700Z.tar.gz.a1B2c3.part");
     job.put("ledger-20010122T021700Z.tar.gz.bad");
     std::fs::create_dir(job.volume.join(".ledger-cli-killed")).unwrap();
@@ -126,7 +126,7 @@ pub(super) fn the_nightly_job_keeps_the_newest_snapshots(tool: &Tool) {
     let expected: BTreeSet<String> = newest.chain([made]).collect();
     assert_eq!(job.files(), expected);
 
-    // Files from a time when the clock was wrong have later names than the new one, which stays.
+    // The new snapshot is kept even if files written with a wrong clock sort after it.
     let job = Job::new(tool.folder.join("nightly-late"));
     snapshots_of(2999, 20).iter().for_each(|name| job.put(name));
     let made = job.makes(tool);
@@ -134,15 +134,15 @@ pub(super) fn the_nightly_job_keeps_the_newest_snapshots(tool: &Tool) {
     assert!(files.len() == KEPT && files.contains(&made), "{files:?}");
 }
 
-/// A snapshot that is not sound costs no older one, and the job fails. The tool's cluster runs.
+/// If the new snapshot is corrupt, the job fails and deletes no older one. Requires a running cluster.
 pub(super) fn the_nightly_job_sets_bad_snapshots_aside(tool: &Tool) {
     let job = Job::new(tool.folder.join("nightly-bad"));
     let old: BTreeSet<String> = snapshots_of(2001, 20).into_iter().collect();
     old.iter().for_each(|name| job.put(name));
     let programs = tool.folder.join("damaging");
     std::fs::create_dir(&programs).unwrap();
-    // Another process writes the program: the system starts none that is open for writing, and a process that another
-    // test is just starting may have a copy of our descriptor.
+    // Write the script from a child process. Executing a file that is open for writing fails with `ETXTBSY`, and a
+    // process that another test is spawning could inherit our descriptor.
     let mut install = Command::new("/bin/sh");
     install.args(["-c", "printf %s \"$1\" >\"$0\" && chmod 755 \"$0\""]);
     let installed = install.arg(programs.join("ledger-cli")).arg(DAMAGING_TOOL).status().unwrap();
@@ -157,7 +157,7 @@ pub(super) fn the_nightly_job_sets_bad_snapshots_aside(tool: &Tool) {
     assert!(files.is_superset(&old), "{files:?}");
 }
 
-/// Without a cluster the job fails, and all older snapshots stay. The tool's cluster does not run.
+/// If the cluster is down, the job fails and keeps all older snapshots. Requires a stopped cluster.
 pub(super) fn the_nightly_job_fails_without_a_cluster(tool: &Tool) {
     let job = Job::new(tool.folder.join("nightly-lost"));
     let old: BTreeSet<String> = snapshots_of(2001, 20).into_iter().collect();

@@ -1,4 +1,4 @@
-//! Snapshots of whole clusters: made under load, checked offline, and restored in each of the three ways.
+//! Cluster backups: created under load, verified offline, and restored into a new cluster, as a copy, or in place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
@@ -21,14 +21,14 @@ use super::harness::*;
 use super::load::Load;
 use super::points::Points;
 
-/// Entities with large values: enough that a restore is seen in the middle.
+/// Number of entities with large values; enough to interrupt a restore midway.
 const LARGE: usize = 600;
 const LARGE_BYTES: usize = 48 * 1024;
 
 /// Entities by key, with value, expiry time and version, and relationships.
 pub(super) type Held = (BTreeMap<String, (Vec<u8>, u64, u64)>, BTreeSet<Relationship>);
 
-/// Everything that a vault holds, or held at a height.
+/// The contents of a vault, now or at a height.
 pub(super) async fn held(client: &Client, vault: VaultRef, at_height: Option<u64>) -> Held {
     let mut held = Held::default();
     let mut export = client.export(vault, ExportOptions { at_height, ..ExportOptions::default() });
@@ -39,11 +39,11 @@ pub(super) async fn held(client: &Client, vault: VaultRef, at_height: Option<u64
         held.0.extend(entities.map(|one| (one.key, (one.value, one.expires_at, one.version))));
         held.1.extend(chunk.relationships);
     }
-    assert_eq!(held.0.len() + held.1.len(), count, "something is exported twice");
+    assert_eq!(held.0.len() + held.1.len(), count, "an item was exported twice");
     held
 }
 
-/// The same without versions, which begin anew in a copy.
+/// The contents without versions, which restart in a copy.
 pub(super) fn unversioned(held: &Held) -> Held {
     let mut held = held.clone();
     held.0.values_mut().for_each(|(_, _, version)| *version = 0);
@@ -69,7 +69,7 @@ fn revoke(resource: &str, subject: &str) -> Operation {
     Operation::DeleteRelationship { resource, relation: "viewer".to_owned(), subject }
 }
 
-/// Some history: changes, deletions, an expiry time.
+/// Writes some history: updates, deletions and expiry times.
 async fn fill(client: &Client, vault: VaultRef) {
     for round in 0..20 {
         let value = format!("value {round}");
@@ -100,7 +100,7 @@ fn vaults_of(manifest: &Value) -> Vec<(VaultRef, u64)> {
     vaults.filter(|(vault, _)| *vault != VaultRef::SYSTEM).collect()
 }
 
-/// Kills the tool while it writes a snapshot. No file has that name then, and the next attempt begins anew.
+/// Kills the CLI while it writes a snapshot. Only the partial file exists afterwards.
 fn a_creation_is_killed(tool: &Tool) {
     let file = tool.folder.join("backups/all.tar.gz");
     let has_part = || {
@@ -113,7 +113,7 @@ fn a_creation_is_killed(tool: &Tool) {
     let begun = Instant::now();
     while !has_part() {
         assert!(begun.elapsed() < WAIT_MAX, "nothing was written");
-        assert!(create.try_wait().unwrap().is_none(), "the snapshot was not seen in the middle");
+        assert!(create.try_wait().unwrap().is_none(), "the snapshot finished before it could be killed");
         std::thread::sleep(Duration::from_millis(1));
     }
     create.kill().unwrap();
@@ -121,7 +121,7 @@ fn a_creation_is_killed(tool: &Tool) {
     assert!(has_part() && !file.exists());
 }
 
-/// Makes a snapshot of a cluster of three under load, and returns what each vault held in it.
+/// Snapshots a three-node cluster under load, and returns each vault's contents as of the snapshot.
 async fn snapshot_of_a_busy_cluster(folder: &Path) -> BTreeMap<VaultRef, Held> {
     let points = Points::new();
     let settings = [("LEDGER_SHARDS", "2"), points.setting()];
@@ -147,7 +147,7 @@ async fn snapshot_of_a_busy_cluster(folder: &Path) -> BTreeMap<VaultRef, Held> {
     tool.refuses("snapshot create backups/all.tar.gz", 1, &["already"]);
     tool.json("--trust-on-first-use trust export old.trust");
     let manifest = tool.json("--trust old.trust snapshot verify backups/all.tar.gz");
-    // A node that only claims a deletion cannot keep a vault out of a snapshot.
+    // A node cannot omit a vault from a snapshot by falsely claiming that it was deleted.
     points.set("blocks::deleted=return").await;
     tool.refuses("snapshot create backups/part.tar.gz", 1, &["is not deleted"]);
     points.set("").await;
@@ -156,14 +156,14 @@ async fn snapshot_of_a_busy_cluster(folder: &Path) -> BTreeMap<VaultRef, Held> {
         let at_height = Some(blocks - 1).filter(|height| *height > 0);
         all.insert(vault, held(&client, vault, at_height).await);
     }
-    // Besides one key for each write, there is one that all of them change.
+    // Each write adds one key, and all writes update one shared key.
     let seen = all[&vaults[1]].0.len() as u64 - 1;
     assert!(seen >= before, "{seen} of {before} acknowledged writes are in the snapshot");
     vault_deleted_while_read_is_left_out(&tool, &client, vaults[2]).await;
     all
 }
 
-/// The snapshot goes to a pipe, which holds the tool in the middle of the large vault until that is deleted.
+/// Writes the snapshot to a pipe, whose backpressure stalls the CLI inside the large vault until that vault is deleted.
 async fn vault_deleted_while_read_is_left_out(tool: &Tool, client: &Client, large: VaultRef) {
     let mut command = tool.command("snapshot create -");
     let mut create = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -178,7 +178,7 @@ async fn vault_deleted_while_read_is_left_out(tool: &Tool, client: &Client, larg
     assert!(!part.is_empty() && part.iter().all(|(vault, _)| *vault != large), "{part:?}");
 }
 
-/// Starts a restore, and kills the tool as soon as `look` sees something in the middle of it.
+/// Starts a restore, and kills the CLI as soon as `look` observes partial progress.
 async fn killed_halfway<T, F>(tool: &Tool, line: &str, mut look: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
@@ -187,8 +187,8 @@ where
     let mut restore = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let begun = Instant::now();
     let seen = loop {
-        assert!(begun.elapsed() < WAIT_MAX, "{line}: nothing was seen");
-        assert!(restore.try_wait().unwrap().is_none(), "{line} was not seen in the middle");
+        assert!(begun.elapsed() < WAIT_MAX, "{line}: observed no progress");
+        assert!(restore.try_wait().unwrap().is_none(), "{line} finished before it could be killed");
         if let Some(seen) = look().await {
             break seen;
         }
@@ -198,7 +198,7 @@ where
     seen
 }
 
-/// Restores one vault into the new cluster, with its history. The others can still follow, although it is in use.
+/// Restores one vault, with its history, into the new cluster. The others can be restored later although it is in use.
 async fn a_vault_comes_first(tool: &Tool, client: &Client, (vault, expected): (VaultRef, &Held)) {
     let restore = format!("snapshot restore backups/all.tar.gz -n acme -v {}", vault.vault);
     let restored = tool.json(&restore);
@@ -210,7 +210,7 @@ async fn a_vault_comes_first(tool: &Tool, client: &Client, (vault, expected): (V
     client.write(vault, vec![delete("meanwhile")]).await.unwrap();
 }
 
-/// Kills the tool while the vault with large values is half there.
+/// Kills the CLI while the vault with large values is partially restored.
 async fn a_restore_is_killed(tool: &Tool, client: &Client) {
     let vault = killed_halfway(tool, "snapshot restore backups/all.tar.gz", || async {
         let vaults = client.vaults(None).await.unwrap();
@@ -221,7 +221,7 @@ async fn a_restore_is_killed(tool: &Tool, client: &Client) {
         vaults.iter().find(is_half_there).map(|one| one.vault)
     })
     .await;
-    // Its state is that of an earlier time, so nobody may read it.
+    // A partially restored vault has stale state, so reads must be rejected.
     let impatient = client.with_deadline(Duration::from_millis(300));
     let read = impatient.read(vault, "large-0", ledger_client::Consistency::Eventual).await;
     let error = read.expect_err("the vault is not complete");
@@ -230,7 +230,7 @@ async fn a_restore_is_killed(tool: &Tool, client: &Client) {
     );
 }
 
-/// Kills the tool while it restores beside live data. Nothing has the new name then, and the next attempt completes it.
+/// Kills the CLI during `restore --as`. The new name does not exist until a retry completes the restore.
 async fn a_copy_is_killed(tool: &Tool, client: &Client, expected: &BTreeMap<VaultRef, Held>) {
     let restore = "snapshot restore backups/all.tar.gz -n acme --as copy";
     killed_halfway(tool, restore, || async {
@@ -247,12 +247,12 @@ async fn a_copy_is_killed(tool: &Tool, client: &Client, expected: &BTreeMap<Vaul
         let copied = held(client, VaultRef { namespace: copy, ..*vault }, None).await;
         assert!(unversioned(&copied) == unversioned(expected), "the copy of {vault} differs");
     }
-    let error = client.namespace_by_name("copy.part").await.expect_err("it has its name");
+    let error = client.namespace_by_name("copy.part").await.expect_err("the namespace was renamed");
     assert_eq!(error.reason(), Some(&Reason::NamespaceNotFound));
 }
 
-/// Kills the tool while it takes back changes. Each key has one of its two contents then, and the next attempt takes
-/// back the rest.
+/// Kills the CLI during an in-place restore. Each key then has either its old or its restored value, and a retry
+/// restores the rest.
 async fn a_correction_is_killed(tool: &Tool, client: &Client, (vault, before): (VaultRef, &Held)) {
     let wrong = |number| set(&format!("large-{number}"), b"wrong", 0);
     let height = client.write(vault, (0..LARGE).map(wrong).collect()).await.unwrap().height;
@@ -273,14 +273,14 @@ async fn a_correction_is_killed(tool: &Tool, client: &Client, (vault, before): (
     assert!(unversioned(&held(client, vault, None).await) == unversioned(before));
 }
 
-/// The ID of the cluster, which the tool tells whoever gives a wrong one.
+/// The cluster ID, parsed from the error that the CLI prints for a wrong one.
 fn cluster_id(tool: &Tool, restore: &str) -> String {
     let said = tool.fails(&format!("{restore} 00"), 64);
     said.split("--confirm ").nth(1).unwrap().split(' ').next().unwrap().to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_cluster_comes_back_with_its_history() {
+async fn restore_rebuilds_lost_cluster_with_history() {
     let folder = tempfile::tempdir().unwrap();
     let expected = snapshot_of_a_busy_cluster(folder.path()).await;
     let cluster = Cluster::start(1).await;
@@ -301,7 +301,7 @@ async fn a_lost_cluster_comes_back_with_its_history() {
         // Versions and expiry times are the same, too.
         assert!(held(&client, *vault, None).await == *expected, "vault {vault} differs");
     }
-    // Whoever trusted the lost cluster learns that this is another one.
+    // A client that trusted the lost cluster detects that this is a different one.
     tool.fails("--trust-on-first-use get -n acme -v 1 --key changed", 2);
     std::fs::remove_dir_all(folder.path().join("state")).unwrap();
     let audited = tool.json("--trust-on-first-use audit -n acme -v 1 --values");
@@ -312,12 +312,12 @@ async fn a_lost_cluster_comes_back_with_its_history() {
     client.write(vault, vec![set("changed", b"after", 0)]).await.unwrap();
     let history = tool.says("history -n acme -v 1 --key changed --linearizable -o json");
     assert!(history.contains(r#""versions":21}"#), "{history}");
-    // No ID is given twice.
+    // IDs are not reused.
     let next = client.create_vault(vault.namespace).await.unwrap().0;
     assert_eq!(next.vault.0, 4);
     assert!(client.create_namespace("other").await.unwrap() > vault.namespace);
     tool.refuses(restore, 1, &["other"]);
-    // The new cluster's snapshot has the old chains in it, and other signatures.
+    // A snapshot of the new cluster contains the old chains, with new signatures.
     tool.json("snapshot create backups/next.tar.gz");
     tool.json("snapshot verify backups/next.tar.gz");
     tool.refuses("--trust old.trust snapshot verify backups/next.tar.gz", 2, &["another cluster"]);
@@ -327,7 +327,7 @@ async fn a_lost_cluster_comes_back_with_its_history() {
     a_correction_is_killed(&tool, &client, (*large, before)).await;
 }
 
-/// The files of a tar, as (name, place of the content, its length).
+/// The entries of a tar archive, as (name, content offset, length).
 fn files(tar: &[u8]) -> Vec<(String, usize, usize)> {
     let (mut files, mut at) = (Vec::new(), 0);
     while tar[at] != 0 {
@@ -348,7 +348,7 @@ fn packed(tar: &[u8]) -> Vec<u8> {
     out.finish().unwrap()
 }
 
-/// A snapshot with any change is refused, also if whoever made it has packed it again.
+/// Any modification of a snapshot fails verification, even if the archive is recompressed.
 fn every_change_is_found(tool: &Tool, file: &Path) {
     let whole = std::fs::read(file).unwrap();
     let mut tar = Vec::new();
@@ -368,12 +368,12 @@ fn every_change_is_found(tool: &Tool, file: &Path) {
     refused(&[&whole[..], &whole].concat(), "twice");
     refused(b"{\"key\":\"a\"}\n", "another file");
     for number in 0..60 {
-        // Behind the header of the gzip format, of which a few bits mean nothing.
+        // Skip the gzip header, in which some bits are ignored.
         let at = 10 + (whole.len() - 10) * number / 60;
         let mut damaged = whole.clone();
         damaged[at] ^= 0x10;
         let mut content = Vec::new();
-        // A reference to equal bytes elsewhere in the file is another form of the same content.
+        // A flipped back-reference may point at identical bytes, which leaves the content unchanged.
         let is_same =
             GzDecoder::new(&damaged[..]).read_to_end(&mut content).is_ok() && content == tar;
         let expected = if is_same { 0 } else { 2 };
@@ -385,7 +385,7 @@ fn every_change_is_found(tool: &Tool, file: &Path) {
         for at in [*from, from + len / 2, from + len - 2] {
             let mut forged = tar.clone();
             forged[at] ^= 1;
-            // The time of a snapshot is its maker's word, and stands in two files.
+            // The snapshot time is unsigned, but is stored in two files.
             refused(&packed(&forged), &format!("{name} at {}", at - from));
         }
         let mut renamed = tar.clone();
@@ -396,11 +396,11 @@ fn every_change_is_found(tool: &Tool, file: &Path) {
     }
     std::fs::write(tool.folder.join("same.tar.gz"), packed(&tar)).unwrap();
     tool.json("snapshot verify same.tar.gz");
-    // What cannot be read is not called damaged.
+    // An I/O error is not reported as corruption.
     tool.fails("snapshot verify .", 1);
 }
 
-/// What somebody did by mistake after the snapshot.
+/// Simulates accidental changes after the snapshot.
 async fn mistakes(client: &Client, vault: VaultRef) {
     let (mut first, mut second) = (Vec::new(), Vec::new());
     for round in 0..20 {
@@ -428,7 +428,7 @@ async fn a_copy_appears_beside_live_data(tool: &Tool, client: &Client, expected:
     assert_eq!(client.tip(copy).await.unwrap().height, height, "nothing is written twice");
 }
 
-/// One vault of the snapshot appears under a new name, without the others.
+/// Restores a single vault of the snapshot under a new namespace name.
 async fn a_vault_appears_beside_live_data(tool: &Tool, client: &Client, expected: &Held) {
     let restore = format!("snapshot restore {SNAPSHOT} -n acme");
     tool.fails(&format!("snapshot restore {SNAPSHOT} -v 1"), 64);
@@ -439,11 +439,11 @@ async fn a_vault_appears_beside_live_data(tool: &Tool, client: &Client, expected
     let vaults: Vec<VaultRef> = vaults.iter().map(|one| one.vault).collect();
     assert_eq!(vaults, [VaultRef::new(alone.0, 1)]);
     assert_eq!(unversioned(&held(client, vaults[0], None).await), unversioned(expected));
-    // Others do not appear one by one in a namespace that is in use.
+    // Further vaults cannot be added to a namespace that is in use.
     tool.refuses(&format!("{restore} --as alone"), 1, &["already"]);
 }
 
-/// Takes back the changes of one vault. The namespace's own entities keep theirs.
+/// Restores one vault in place. The namespace's own entities are left unchanged.
 async fn a_vault_is_corrected_alone(
     tool: &Tool,
     client: &Client,
@@ -459,18 +459,18 @@ async fn a_vault_is_corrected_alone(
     assert!(held(client, own, None).await.0.contains_key("new"));
 }
 
-/// Where the operators' guide puts it: in the data directory of a node.
+/// The path that the operators' guide uses, inside a node's data directory.
 const SNAPSHOT: &str = "data/backups/snapshot-20240115.tar.gz";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mistakes_are_taken_back_in_a_live_cluster() {
+async fn restore_reverts_mistakes_in_live_cluster() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let vault = cluster.vaults("acme", 2).await[0];
     fill(&client, vault).await;
     let (tool, data) = (Tool::of(&cluster), cluster.servers[0].spec().data_dir.clone());
     std::os::unix::fs::symlink(&data, tool.folder.join("data")).unwrap();
-    // Nothing in the environment but what a pod has, and no directory of the user's own.
+    // Use a pod's environment, which has no user state directory.
     let mut create = tool.command(&format!("snapshot create {SNAPSHOT}"));
     create.env_remove("LEDGER_STATE_DIR").env("LEDGER_DATA_DIR", &data);
     let output = create.output().unwrap();
@@ -508,6 +508,6 @@ async fn mistakes_are_taken_back_in_a_live_cluster() {
     tool.refuses(&restore, 1, &["--vault 1 --as NAME"]);
     cluster.servers[0].kill();
     the_nightly_job_fails_without_a_cluster(&tool);
-    // The node does not mind what lies in its directory.
+    // The node starts despite the extra files in its data directory.
     cluster.resume(0).await;
 }

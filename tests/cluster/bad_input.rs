@@ -195,7 +195,7 @@ async fn names_are_checked(node: &Node, taken: &str) {
     assert_refused(node.admin().create_vault(nowhere).await, Code::NotFound, "NAMESPACE_NOT_FOUND");
 }
 
-/// A retention that would not take effect.
+/// Rejects retention policies that would have no effect.
 async fn retention_is_checked(node: &Node, vault: VaultRef) {
     let create = async |mode: v1::BlockRetentionMode| {
         let policy = v1::BlockRetentionPolicy { mode: mode.into(), retention_blocks: 9 };
@@ -210,11 +210,11 @@ async fn retention_is_checked(node: &Node, vault: VaultRef) {
     for mode in [v1::BlockRetentionMode::Unspecified, v1::BlockRetentionMode::Full] {
         assert_field(create(mode).await, "retention_policy.retention_blocks");
     }
-    // The vault exists, and keeps everything.
+    // The vault already exists with full retention.
     assert_field(create(v1::BlockRetentionMode::Compacted).await, "retention_policy");
 }
 
-/// What no correct client sends: an expired deadline, bytes that are no message, an unknown method.
+/// Requests that no correct client sends: an expired deadline, a malformed message, an unknown method.
 async fn calls_by_hand_are_refused(address: &str, vault: VaultRef) {
     let path = "/ledger.v1.WriteService/Write";
     let message = write_request(vault, vec![set("too-late", b"")]).encode_to_vec();
@@ -235,7 +235,7 @@ async fn calls_by_hand_are_refused(address: &str, vault: VaultRef) {
     assert_why(&status, Code::Unimplemented, "NOT_OFFERED");
 }
 
-/// Receipts and consistency proofs that do not exist.
+/// Rejects requests for receipts and consistency proofs that do not exist.
 async fn log_proofs_are_checked(node: &Node, vault: VaultRef, height: u64) {
     use v1::get_receipt_request::Transaction as Choice;
     let receipt = async |block_height, transaction| {
@@ -267,7 +267,7 @@ async fn log_proofs_are_checked(node: &Node, vault: VaultRef, height: u64) {
     }
 }
 
-/// Proofs at heights that do not exist, and lists that cannot be proved.
+/// Rejects proofs at heights that do not exist, and lists that cannot be proved.
 async fn past_proofs_are_checked(node: &Node, vault: VaultRef, height: u64) {
     use v1::verified_list_request::List;
     let get = v1::VerifiedGetRequest {
@@ -307,7 +307,7 @@ async fn past_proofs_are_checked(node: &Node, vault: VaultRef, height: u64) {
     assert_refused(answer, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
 }
 
-/// Reads with the published protocol at heights that do not exist, or with too many headers.
+/// Rejects published-protocol reads at heights that do not exist, or that need too many headers.
 async fn reads_of_the_past_are_checked(node: &Node, vault: VaultRef, height: u64) {
     let past =
         v1::HistoricalReadRequest { key: "first".to_owned(), at_height: height, ..about(vault) };
@@ -340,7 +340,7 @@ async fn reads_of_the_past_are_checked(node: &Node, vault: VaultRef, height: u64
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_bad_request_has_its_own_refusal_and_changes_nothing() {
+async fn invalid_requests_get_typed_errors_and_change_nothing() {
     let cluster = Cluster::start(3).await;
     let vault = cluster.vaults("bad-input", 1).await[0];
     let replicas = cluster.replicas();
@@ -362,7 +362,7 @@ async fn every_bad_request_has_its_own_refusal_and_changes_nothing() {
         calls_by_hand_are_refused(&server.address(), vault).await;
     }
     let unknown = "ledger_request_duration_seconds_count{method=\"other\"}";
-    assert!(cluster.metric(0, unknown).await > 0.0, "strangers add no labels");
+    assert!(cluster.metric(0, unknown).await > 0.0, "unknown methods must share one label");
     for replica in &replicas {
         assert_eq!(replica.tip(vault).await.unwrap().height, height, "something was written");
     }

@@ -1,4 +1,4 @@
-//! Forged and corrupted messages between nodes: no node ends, and no replica accepts what was not written.
+//! Forged and corrupted messages between nodes must not crash a node or be accepted by a replica.
 
 use ledger_proto::internal;
 use ledger_proto::internal::peer_client::PeerClient;
@@ -10,7 +10,7 @@ use super::alike::assert_alike;
 use super::harness::*;
 use super::unknown_peers::Attacker;
 
-/// Raft's numbers for an append, a vote request, a heartbeat and an order to campaign.
+/// raft-rs message types: `MsgAppend`, `MsgRequestVote`, `MsgHeartbeat` and `MsgTimeoutNow`.
 const APPEND: i32 = 3;
 const VOTE: i32 = 5;
 const HEARTBEAT: i32 = 8;
@@ -51,7 +51,7 @@ struct RaftEntry {
     data: Vec<u8>,
 }
 
-/// The `_system` replica on one node, as anybody can query it.
+/// The publicly visible state of the `_system` replica on one node.
 #[derive(Clone, Copy, Debug)]
 struct Victim {
     replica_id: u64,
@@ -59,7 +59,7 @@ struct Victim {
     last_index: u64,
 }
 
-/// All forged messages to a replica from a sender outside its shard, possibly in the name of `member`.
+/// Forged messages to a replica from a sender outside its shard. Half of them impersonate `member`.
 fn lies(victim: Victim, member: u64) -> Vec<internal::GroupMessage> {
     let Victim { replica_id, term, last_index } = victim;
     let poison = |kind, term| RaftEntry { kind, term, index: last_index + 1, data: vec![0xFF; 9] };
@@ -132,7 +132,7 @@ async fn speak(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forged_messages_of_a_node_outside_the_shard_end_no_node_and_enter_no_log() {
+async fn forged_raft_messages_from_non_member_are_rejected() {
     if !may_be_open() {
         return;
     }
@@ -153,7 +153,7 @@ async fn forged_messages_of_a_node_outside_the_shard_end_no_node_and_enter_no_lo
         streams.push(speak(&attacker, address, lies).await);
     }
     for (number, server) in cluster.servers.iter().enumerate() {
-        let refused = eventually("a node tells of the lies", async || {
+        let refused = eventually("the node counts the rejected messages", async || {
             let (_, text) = server.http_get("/metrics").await.map_err(|error| error.to_string())?;
             let name = "ledger_raft_messages_refused_total";
             let count = |why| metric(&text, &format!("{name}{{why=\"{why}\"}}")).unwrap_or(0.0);
@@ -164,12 +164,12 @@ async fn forged_messages_of_a_node_outside_the_shard_end_no_node_and_enter_no_lo
                 Err(format!("{counts:?}"))
             }
         });
-        println!("node {number} refused {:?}", refused.await);
+        println!("node {number} rejected {:?}", refused.await);
     }
     drop(streams);
     cluster.node(0).put_in_time(vault, "still", b"here").await;
     cluster.client().await.ensure_namespace("the directory takes commands").await.unwrap();
-    // A forged entry in a log would end the node at its next start.
+    // A forged entry in a log would crash the node at its next start.
     for number in 0..cluster.servers.len() {
         cluster.servers[number].kill();
         cluster.resume(number).await;
@@ -190,12 +190,12 @@ mod wire {
     use super::super::vaults::leaders_are_spread;
     use super::*;
 
-    /// The node whose outgoing messages pass the bad cable.
+    /// The node whose outgoing messages pass through the corrupting proxy.
     const NEAR: usize = 0;
-    /// More vaults than shards, so that it leads the shard of some.
+    /// More vaults than shards, so that this node leads some of them.
     const VAULTS: usize = 9;
 
-    /// The next damage: flips this bit in the byte at this distance from where the text is found. Happens once.
+    /// A one-time corruption: flips `bit` in the byte at offset `at` from the next occurrence of `text`.
     #[derive(Clone, Copy, Debug)]
     struct Damage {
         text: &'static [u8],
@@ -207,7 +207,7 @@ mod wire {
     struct Cable(Arc<Mutex<Option<Damage>>>);
 
     impl Cable {
-        /// Starts the cable in front of this node and returns its address.
+        /// Starts the proxy in front of `address` and returns the proxy's address.
         async fn before(&self, address: String) -> String {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let local = listener.local_addr().unwrap().to_string();
@@ -246,7 +246,7 @@ mod wire {
         }
     }
 
-    /// A cluster in which the near node reaches each of the others through a bad cable.
+    /// A cluster in which the near node reaches each peer through a corrupting proxy.
     async fn cabled() -> (Cluster, [Cable; 2], Vec<VaultRef>) {
         let mut cluster = Cluster::start(3).await;
         let vaults = cluster.vaults("cable", VAULTS).await;
@@ -262,13 +262,13 @@ mod wire {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_byte_that_changes_between_nodes_is_noticed_and_sent_again() {
+    async fn corrupted_raft_message_is_detected_and_resent() {
         let (cluster, cables, vaults) = cabled().await;
         let near = cluster.node(NEAR);
         let vault =
             cluster.find_led(&vaults, |leader| leader == NEAR).await.expect("it leads some");
 
-        // A letter of a value, and the length before a key: both followers receive them corrupted.
+        // Corrupt a byte of a value, then the length prefix of a key, on the way to each follower.
         let value = b"a value that a bad cable changes on its way to both followers";
         let key = "a key whose length changes";
         for damage in [
@@ -278,8 +278,8 @@ mod wire {
             for (number, cable) in (1..).zip(&cables) {
                 let noticed = || cluster.metric(number, "ledger_peer_messages_damaged_total");
                 let before = noticed().await;
-                // A changed byte may be lost with its connection, so the cable changes another one until it is noticed.
-                eventually("the change is noticed", async || {
+                // A corrupted byte may be lost with its connection, so repeat until one is detected.
+                eventually("the corruption is detected", async || {
                     *cable.0.lock() = Some(damage);
                     near.put_in_time(vault, key, value).await;
                     let now = noticed().await;
@@ -297,7 +297,7 @@ mod wire {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_byte_that_changes_in_a_forwarded_request_never_becomes_a_written_value() {
+    async fn corrupted_forwarded_request_is_never_written() {
         let (cluster, cables, vaults) = cabled().await;
         let near = cluster.node(NEAR);
         let vault = cluster.find_led(&vaults, |leader| leader != NEAR).await.expect("others lead");
@@ -306,11 +306,11 @@ mod wire {
         let break_cables = || cables.iter().for_each(|cable| *cable.0.lock() = Some(damage));
         let is_used = || cables.iter().any(|cable| cable.0.lock().is_none());
 
-        // The node that forwards a write retries it by itself.
+        // The forwarding node retries the write automatically.
         break_cables();
         near.put(vault, "written", value).await.unwrap();
         assert!(is_used());
-        // After a refused chunk, all later ones are refused too, so the client has to resume an import.
+        // After a rejected chunk, all later ones are rejected too, so the client has to resume the import.
         break_cables();
         let import = async || {
             let requests = import_of(vault, "imported", (1, "imported", value));

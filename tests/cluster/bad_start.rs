@@ -1,4 +1,4 @@
-//! Servers that must not start, or must not be admitted: each logs why and leaves the running ones alone.
+//! Servers that must fail to start or to join. Each logs the reason and does not affect the running nodes.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -10,12 +10,12 @@ use ledger_tests::server_program;
 use super::harness::*;
 use super::unknown_peers::hello;
 
-/// Starts a server that must exit by itself, and returns its output.
+/// Starts a server that is expected to exit, and returns its output.
 async fn refusal_to_start(spec: ServerSpec) -> String {
     refusal_of(&mut Server::start(spec).unwrap()).await
 }
 
-/// A ready server of a separate cluster, in a directory of the test.
+/// Bootstraps a separate single-node cluster in a subdirectory of the test.
 async fn founded_alone(cluster: &Cluster, name: &str) -> Server {
     let root = cluster.directory(name);
     let spec = plan(server_program(), &root, 1).unwrap().remove(0);
@@ -24,17 +24,17 @@ async fn founded_alone(cluster: &Cluster, name: &str) -> Server {
     server
 }
 
-/// Milliseconds after its first output at which a server is asked to stop.
+/// Delays, in milliseconds after a server's first output, at which it is sent SIGTERM.
 const EARLY_STOPS_MS: [u64; 12] = [0, 2, 5, 10, 20, 35, 50, 75, 100, 150, 250, 400];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_is_asked_to_stop_while_it_starts_stops_well() {
+async fn sigterm_during_startup_exits_cleanly() {
     let cluster = Cluster::start(1).await;
     let root = cluster.directory("early");
     let mut server = Server::start(plan(server_program(), &root, 1).unwrap().remove(0)).unwrap();
     for (starts, delay_ms) in (1..).zip(EARLY_STOPS_MS) {
         wait_logged(&server, "node starts", starts).await;
-        // The delay itself is under test: each is another moment for the signal.
+        // The sleep is deliberate: each delay delivers the signal in a different phase of startup.
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         let status = server.stop().await.unwrap();
         assert!(status.success(), "after {delay_ms} ms: {status}: {}", server.log_tail());
@@ -43,7 +43,7 @@ async fn a_server_that_is_asked_to_stop_while_it_starts_stops_well() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_directory_serves_one_server_and_one_name() {
+async fn data_directory_is_bound_to_one_process_and_name() {
     let mut cluster = Cluster::start(1).await;
     let vault = cluster.vaults("locked", 1).await[0];
     let mut second = cluster.spare("second");
@@ -83,7 +83,7 @@ fn id(digits: &str) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clusters_do_not_mix() {
+async fn nodes_of_different_clusters_reject_each_other() {
     if !may_be_open() {
         return;
     }
@@ -95,7 +95,7 @@ async fn clusters_do_not_mix() {
     let theirs = Node::at(&other.address()).status().await.unwrap().node.unwrap();
     assert_ne!(ours.cluster_id, theirs.cluster_id);
 
-    // A node of the other cluster introduces itself.
+    // Handshake as a node of the other cluster.
     let unknown_peer = internal::PeerIdentity {
         cluster_id: id(&theirs.cluster_id),
         store_id: id(&theirs.store_id),
@@ -112,7 +112,7 @@ async fn clusters_do_not_mix() {
     assert_eq!(refusal.reason(), internal::RefusalReason::OtherCluster, "{refusal:?}");
     assert_eq!(refusal.cluster_id, id(&ours.cluster_id));
 
-    // The same node claims to be one of ours.
+    // The same node claims our cluster ID.
     let pretender = internal::PeerIdentity { cluster_id: id(&ours.cluster_id), ..unknown_peer };
     let refusal = hello(&home, pretender).await.unwrap_err();
     assert_eq!(refusal.reason(), internal::RefusalReason::UnknownStore, "{refusal:?}");
@@ -138,7 +138,7 @@ async fn clusters_do_not_mix() {
     cluster.node(0).put(vault, "k", b"v").await.unwrap();
 }
 
-/// Runs the server's program with settings that it must not accept.
+/// Runs the server binary with these arguments and environment.
 fn run(arguments: &[&str], environment: &[(&str, &str)]) -> Output {
     let mut command = Command::new(server_program());
     command.args(arguments).env_clear().envs(environment.iter().copied());
@@ -180,5 +180,5 @@ fn unknown_settings_are_reported_with_a_suggestion() {
         let output = run(&["serve"], &[("LEDGER_DATA_DIR", data), (name, value)]);
         assert_refused(&output, 1, &[value, words]);
     }
-    assert!(!Path::new(data).exists(), "nothing is made before the settings are accepted");
+    assert!(!Path::new(data).exists(), "the data directory was created despite invalid settings");
 }

@@ -1,7 +1,6 @@
-//! A browser that a test controls: Chromium without a window, by the WebDriver protocol of its driver.
+//! Controls headless Chromium through the WebDriver protocol.
 //!
-//! Owns both processes. Where one of the two programs is not installed, tests that need them print the reason and are
-//! skipped.
+//! If `chromium` or `chromedriver` is not installed, tests that need them print the reason and are skipped.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -13,13 +12,13 @@ use serde_json::{Value, json};
 
 use super::harness::*;
 
-/// Options that keep Chromium from contacting anybody but the tested node, and from outliving its driver: it ends when the
-/// pipe between them is closed.
+/// Options that keep Chromium from contacting any host but the tested node, and from outliving its driver: it exits
+/// when the pipe between them closes.
 const CHROMIUM_OPTIONS: [&str; 11] = [
     "--headless",
     "--remote-debugging-pipe",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-    // In containers it is often too small.
+    // `/dev/shm` is often too small in containers.
     "--disable-dev-shm-usage",
     "--disable-gpu",
     "--disable-quic",
@@ -49,7 +48,7 @@ impl Browser {
             ledger_test_support::skip("web page in Chromium", reason);
             return None;
         }
-        // It needs the port on two addresses, and one that it chooses itself may be taken on the second.
+        // The driver binds the port on two addresses, and a port that it picks itself may be taken on the second.
         let port = process::free_ports(1).unwrap()[0];
         let mut command = Command::new("chromedriver");
         command
@@ -65,7 +64,7 @@ impl Browser {
         let mut options = CHROMIUM_OPTIONS.map(str::to_owned).to_vec();
         options.push(format!("--user-data-dir={}", directory.display()));
         if rustix::process::geteuid().is_root() {
-            // It does not start as root otherwise.
+            // Chromium does not start as root otherwise.
             options.push("--no-sandbox".to_owned());
         }
         let wanted = json!({ "goog:chromeOptions": { "args": options } });
@@ -75,7 +74,7 @@ impl Browser {
         Some(browser)
     }
 
-    /// Makes the page as wide as a phone.
+    /// Emulates a phone-sized viewport.
     pub(super) fn narrow(&self) {
         let size = json!({ "width": 390, "height": 844, "deviceScaleFactor": 2, "mobile": true });
         let body = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
@@ -91,7 +90,7 @@ impl Browser {
         self.call("POST", &format!("{}/execute/sync", self.session), &body)
     }
 
-    /// The text of an element, as it is shown.
+    /// The rendered text of an element.
     pub(super) fn text(&self, selector: &str) -> String {
         let text =
             self.run(&format!("return document.querySelector({selector:?})?.innerText ?? ''"));
@@ -107,7 +106,7 @@ impl Browser {
         .await
     }
 
-    /// Clicks on an element as a person would: it must be visible.
+    /// Clicks an element, which must be visible.
     pub(super) fn click(&self, selector: &str) {
         self.act_on(selector, "click", &json!({}));
     }
@@ -138,7 +137,7 @@ impl Browser {
         let head = format!("{method} {path} HTTP/1.1\r\nhost: {address}\r\n");
         let request = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
         stream.write_all(request.as_bytes())?;
-        // The driver keeps the connection open, so the answer ends where its head says.
+        // The driver keeps the connection open, so read only `content-length` bytes.
         let (mut answer, mut length) = (BufReader::new(stream), 0);
         loop {
             let mut line = String::new();
@@ -155,18 +154,18 @@ impl Browser {
     }
 }
 
-/// Waits until the driver says that it listens.
+/// Waits until the driver reports that it is listening.
 fn wait_until_it_listens(output: &mut BufReader<ChildStdout>) {
     let mut line = String::new();
     while !line.contains("started successfully") {
         line.clear();
-        assert!(output.read_line(&mut line).unwrap() > 0, "the driver ended");
+        assert!(output.read_line(&mut line).unwrap() > 0, "the driver exited");
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Ends Chromium; without a driver there is none left.
+        // Closes Chromium. If the driver is already gone, so is Chromium.
         let _ = self.try_call("DELETE", &self.session, &json!({}));
         let _ = self.driver.kill();
         let _ = self.driver.wait();

@@ -1,4 +1,4 @@
-//! Export and import of whole vaults: nothing is lost or duplicated, whatever is killed meanwhile.
+//! Bulk export and import. No item is lost or duplicated, even if the CLI or a node is killed.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -11,12 +11,13 @@ use super::backups::{Held, held, unversioned};
 use super::command_line::Tool;
 use super::harness::*;
 
-/// Relationships in the large files: seconds of import, which a kill in its first blocks cannot miss.
+/// Relationships in the large files. Importing them takes seconds, so a kill after the first blocks always interrupts
+/// it.
 const MANY: usize = 100_000;
 /// Items per transaction, to get many transactions.
 const CHUNK_ITEMS: usize = 250;
 
-/// Everything that a vault holds, without versions.
+/// The contents of a vault, without versions.
 async fn contents(client: &Client, vault: VaultRef) -> Held {
     unversioned(&held(client, vault, None).await)
 }
@@ -75,7 +76,7 @@ impl Bench {
 
     async fn wait_height(&self, vault: usize, height: u64) {
         let is_there = |tip: &Result<Tip, _>| tip.as_ref().is_ok_and(|tip| tip.height >= height);
-        until("the import goes on", || self.client.tip(self.vaults[vault]), is_there)
+        until("the import makes progress", || self.client.tip(self.vaults[vault]), is_there)
             .await
             .unwrap();
     }
@@ -145,7 +146,7 @@ async fn export_of(
     node.ledger().export_bulk(request).await.unwrap().into_inner()
 }
 
-/// An export shows one height whatever is written meanwhile, and can be resumed on another node.
+/// An export reads a single height despite concurrent writes, and can be resumed on another node.
 async fn an_export_is_of_one_height(bench: &Bench) {
     let vault = bench.vaults[4];
     let node = bench.cluster.node(0);
@@ -199,7 +200,7 @@ async fn an_export_is_of_one_height(bench: &Bench) {
     assert_refused(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
 }
 
-/// Reasons to refuse an import.
+/// Invalid import streams are rejected.
 async fn imports_are_checked(bench: &Bench) {
     use v1::import_bulk_request::Message::{Begin, Chunk};
     let begin = v1::ImportBegin { client_id: client_id("checked"), ..about(bench.vaults[5]) };
@@ -232,7 +233,7 @@ async fn imports_are_checked(bench: &Bench) {
                     loop {
                         match answers.message().await {
                             Ok(Some(answer)) => reported = Some(answer.durable_chunk),
-                            Ok(None) => panic!("not refused for {field}"),
+                            Ok(None) => panic!("not rejected for {field}"),
                             Err(status) => break status,
                         }
                     }
@@ -247,7 +248,7 @@ async fn imports_are_checked(bench: &Bench) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn vaults_go_out_and_come_in_whole() {
+async fn export_and_import_preserve_vault_contents() {
     let bench = Bench::start(6).await;
     round_trip(&bench).await;
     bad_lines_are_reported(&bench).await;
@@ -255,9 +256,9 @@ async fn vaults_go_out_and_come_in_whole() {
     imports_are_checked(&bench).await;
 }
 
-/// After its process was killed, or its leader lost, an import still writes every item exactly once.
+/// An import writes every item exactly once, even if the CLI or the leader is killed.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_outlives_its_process_and_its_leader() {
+async fn import_survives_cli_and_leader_kill() {
     let mut bench = Bench::start(2).await;
     let wanted: BTreeSet<_> = many().collect();
     bench.write("many.csv", &many_as_csv());
@@ -267,10 +268,10 @@ async fn an_import_outlives_its_process_and_its_leader() {
         bench.wait_height(0, height).await;
         killed.kill().unwrap();
         killed.wait().unwrap();
-        assert!(bench.has("many.csv.ledger-import"), "the import was to be killed before its end");
+        assert!(bench.has("many.csv.ledger-import"), "the import finished before it was killed");
     }
     let done = bench.tool.json(&line);
-    assert!(done["items_sent"].as_u64().unwrap() < MANY as u64, "it went on: {done}");
+    assert!(done["items_sent"].as_u64().unwrap() < MANY as u64, "the import did not resume: {done}");
     assert_eq!(contents(&bench.client, bench.vaults[0]).await.1, wanted);
     assert_eq!(bench.transactions(0).await, MANY / CHUNK_ITEMS, "each chunk once");
 
@@ -281,7 +282,7 @@ async fn an_import_outlives_its_process_and_its_leader() {
     bench.cluster.servers[victim].kill();
     assert!(
         import.try_wait().unwrap().is_none(),
-        "the import was to lose its leader before its end"
+        "the import finished before its leader was killed"
     );
     let status = tokio::task::spawn_blocking(move || import.wait()).await.unwrap().unwrap();
     assert!(status.success(), "{status}");
@@ -292,7 +293,7 @@ async fn an_import_outlives_its_process_and_its_leader() {
 
 /// Resuming an import with another file is detected.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_goes_on_with_the_same_file_only() {
+async fn import_resume_rejects_changed_file() {
     let bench = Bench::start(1).await;
     bench.write("many.csv", &many_as_csv());
     // Small chunks, so that it takes a while.

@@ -1,4 +1,4 @@
-//! Watches of changes: a cache that applies all of them equals the vault.
+//! Change watches and the removal of expired entities.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,12 +50,12 @@ fn apply(cache: &mut BTreeMap<String, Vec<u8>>, change: v1::Change) {
 }
 
 async fn next(watch: &mut ChangeWatch) -> ChangeNotice {
-    let notice = tokio::time::timeout(WAIT_MAX, watch.next()).await.expect("the watch goes on");
-    notice.expect("the watch lives")
+    let notice = tokio::time::timeout(WAIT_MAX, watch.next()).await.expect("the watch timed out");
+    notice.expect("the watch failed")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cache_that_applies_every_change_holds_what_the_vault_holds() {
+async fn change_watch_reproduces_vault_across_node_kills() {
     let mut cluster = Cluster::start(3).await;
     let vault = cluster.vaults("changes", 1).await[0];
     let client = cluster.client().await;
@@ -69,7 +69,7 @@ async fn a_cache_that_applies_every_change_holds_what_the_vault_holds() {
     };
     let mut watch = client.watch_changes(vault, options);
     let mut load = Load::start(&client, &[vault], 2);
-    // All nodes one after the other, so that the one that serves the watch is included.
+    // Kill each node in turn, which includes the one that serves the watch.
     for victim in 0..3 {
         load.wait_more(20).await;
         cluster.servers[victim].kill();
@@ -95,7 +95,7 @@ async fn a_cache_that_applies_every_change_holds_what_the_vault_holds() {
     cluster.node(2).write(vault, vec![grant("document:1", "viewer", "user:1")]).await;
     loop {
         let ChangeNotice::Heartbeat { next_height, .. } = next(&mut watch).await else {
-            panic!("nothing changed that was asked for")
+            panic!("received a change that matches no filter")
         };
         if next_height == success.block_height + 2 {
             break;
@@ -105,7 +105,7 @@ async fn a_cache_that_applies_every_change_holds_what_the_vault_holds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_of_changes_that_makes_no_sense_is_refused() {
+async fn change_watch_rejects_invalid_requests() {
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("changes", 1).await[0];
     let good = about::<v1::WatchChangesRequest>(vault);
@@ -138,7 +138,7 @@ async fn a_watch_of_changes_that_makes_no_sense_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_expired_is_removed_once_whoever_leads() {
+async fn expiry_removes_each_entity_once_across_leader_change() {
     const COUNT: usize = 600;
     let environment = [("LEDGER_EXPIRY_INTERVAL_MS", "100"), ("LEDGER_EXPIRY_RATE", "100000")];
     let mut cluster = Cluster::start_with(3, &environment).await;
@@ -162,7 +162,7 @@ async fn what_has_expired_is_removed_once_whoever_leads() {
     let kept: BTreeSet<String> = ["for ever", "later", "renewed"].map(str::to_owned).into();
     let node = cluster.node(left);
     let found = async || entities(&node, vault).await.into_keys().collect::<BTreeSet<_>>();
-    until("what has expired is removed", found, |found| *found == kept).await;
+    until("the expired entities are removed", found, |found| *found == kept).await;
     cluster.resume(victim).await;
     let options = ChangeOptions { start_height: Some(1), ..ChangeOptions::default() };
     let mut watch = client.watch_changes(vault, options);
@@ -177,17 +177,17 @@ async fn what_has_expired_is_removed_once_whoever_leads() {
     }
     assert_eq!(expired.len(), COUNT);
     assert!(expired.iter().all(|(key, times)| key.starts_with("soon/") && *times == 1));
-    // Writes do not wait for all of them: they are removed in separate transactions of bounded size.
+    // Entities are removed in transactions of bounded size, so that writes do not wait for all of them.
     let batches = expiry_batches(&node, vault).await;
     // The killed leader may have removed some.
     assert!(batches.iter().sum::<usize>() >= COUNT, "{batches:?}");
     assert!(batches.iter().all(|count| (1..=EXPIRY_BATCH_MAX).contains(count)), "{batches:?}");
-    assert!(batches.len() < COUNT / 2, "one by one takes longer: {batches:?}");
+    assert!(batches.len() < COUNT / 2, "removals are not batched: {batches:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deleting_what_has_expired_is_reported() {
-    // The server does not remove it before the client does.
+async fn change_watch_reports_deletion_of_expired_entity() {
+    // Keep the server from removing the entity before the client deletes it.
     let cluster = Cluster::start_with(3, &[("LEDGER_EXPIRY_INTERVAL_MS", "3600000")]).await;
     let vault = cluster.vaults("deleted-late", 1).await[0];
     let (node, client) = (cluster.node(0), cluster.client().await);
@@ -198,7 +198,7 @@ async fn deleting_what_has_expired_is_reported() {
         node.write(vault, vec![set_until(key, 1)]).await;
     }
     let kept = entities(&node, vault).await;
-    assert_eq!(kept.len(), 2, "whoever includes what has expired sees it");
+    assert_eq!(kept.len(), 2, "include_expired lists expired entities");
     let success = node.write(vault, vec![delete("gone"), set("renewed", b"2")]).await;
     assert_eq!(success.operation_outcomes[0], i32::from(v1::OperationOutcome::Expired));
     let mut cache = BTreeMap::new();
@@ -240,15 +240,15 @@ async fn expiry_batches(node: &Node, vault: VaultRef) -> Vec<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deleted_vaults_do_not_keep_others_from_being_looked_through() {
-    // More than one scan step covers, all before the vault that matters.
+async fn expiry_scan_advances_past_deleted_vaults() {
+    // More vaults than one scan step covers, all ordered before the one with the expiring entity.
     const DELETED: usize = 33;
     let environment = [("LEDGER_EXPIRY_INTERVAL_MS", "100"), ("LEDGER_SHARDS", "1")];
     let mut cluster = Cluster::start_with(1, &environment).await;
     let vaults = cluster.vaults("expiry", DELETED + 1).await;
     let last = vaults[DELETED];
     let now = now_seconds();
-    // Far enough ahead for the restart: after it, the server was notified of no block.
+    // Expire after the restart, so that only a scan, not a block notification, can find the entity.
     let set = set_until("soon", now + 5);
     cluster.node(0).write(last, vec![set]).await;
     for vault in &vaults[..DELETED] {
@@ -257,14 +257,14 @@ async fn deleted_vaults_do_not_keep_others_from_being_looked_through() {
     cluster.servers[0].kill();
     cluster.resume(0).await;
     let node = cluster.node(0);
-    until("what has expired is removed", || entities(&node, last), BTreeMap::is_empty).await;
+    until("the expired entities are removed", || entities(&node, last), BTreeMap::is_empty).await;
     assert_eq!(cluster.metric(0, "ledger_expired_entities_total").await, 1.0);
 }
 
 /// Asks a node to remove expired entities, until it reports that none are left.
 async fn force_gc(node: &Node, asked: v1::ForceGcRequest) -> v1::ForceGcResponse {
     let removed = Cell::new(0);
-    let mut reported = eventually("what has expired is removed", async || {
+    let mut reported = eventually("the expired entities are removed", async || {
         let answer = node.admin().force_gc(asked).await.map_err(|status| status.to_string())?;
         let answer = answer.into_inner();
         removed.set(removed.get() + answer.expired_count);
@@ -276,9 +276,9 @@ async fn force_gc(node: &Node, asked: v1::ForceGcRequest) -> v1::ForceGcResponse
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_expired_is_removed_when_that_is_asked_for() {
+async fn force_gc_removes_expired_entities_in_scope() {
     const COUNT: u64 = 300;
-    // Nothing is removed automatically, and no faster than the rate on request.
+    // Disable automatic removal. Removal on request is still rate-limited.
     let environment = [("LEDGER_EXPIRY_INTERVAL_MS", "0"), ("LEDGER_EXPIRY_RATE", "1000")];
     let cluster = Cluster::start_with(3, &environment).await;
     let vaults = cluster.vaults("asked", 6).await;
@@ -296,7 +296,7 @@ async fn what_has_expired_is_removed_when_that_is_asked_for() {
     }
     let left: BTreeSet<String> = ["for ever", "later"].map(str::to_owned).into();
     let found = async |vault| entities(&node, vault).await.into_keys().collect::<BTreeSet<_>>();
-    // One vault each, also by nodes that do not lead it.
+    // One vault per node, including nodes that do not lead it.
     for (node, vault) in cluster.nodes().iter().zip(&vaults) {
         let asked = about::<v1::ForceGcRequest>(*vault);
         let reported = force_gc(node, asked).await;
@@ -304,15 +304,15 @@ async fn what_has_expired_is_removed_when_that_is_asked_for() {
         assert_eq!(found(*vault).await, left);
         assert_eq!(force_gc(node, asked).await.expired_count, 0, "nothing is left to remove");
     }
-    assert_eq!(found(vaults[3]).await.len() as u64, COUNT + 2, "nobody asked for that");
-    // A namespace with its own entities, then everything. A deleted vault is no obstacle.
+    assert_eq!(found(vaults[3]).await.len() as u64, COUNT + 2, "a vault outside the scope was changed");
+    // A namespace including its own entities, then the whole cluster. Deleted vaults are skipped.
     let (namespace_id, _) = wire(other);
     let reported = force_gc(&node, v1::ForceGcRequest { namespace_id, vault_id: None }).await;
     assert_eq!((reported.expired_count, reported.vaults_scanned), (2 * COUNT, 2));
     assert_eq!((found(other).await, found(own).await), (left.clone(), left.clone()));
     node.admin().delete_vault(naming(vaults[5])).await.unwrap();
     let reported = force_gc(&cluster.node(1), v1::ForceGcRequest::default()).await;
-    // Five vaults and one, and the own entities of two namespaces.
+    // Five plus one vaults, and the entities of the two namespaces.
     assert_eq!((reported.expired_count, reported.vaults_scanned), (2 * COUNT, 8));
     assert_eq!(found(vaults[4]).await, left);
     assert_refused(node.admin().force_gc(naming(vaults[5])).await, Code::NotFound, "VAULT_DELETED");
@@ -327,9 +327,9 @@ async fn what_has_expired_is_removed_when_that_is_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_tool_and_the_sdk_have_it_removed_to_the_end() {
+async fn remove_expired_in_cli_and_sdk_runs_to_completion() {
     const COUNT: usize = 300;
-    // So slow that one call of the tool is not enough for a vault.
+    // A rate so low that the CLI needs several requests for one vault.
     let environment = [("LEDGER_EXPIRY_INTERVAL_MS", "0"), ("LEDGER_EXPIRY_RATE", "50")];
     let cluster = Cluster::start_with(3, &environment).await;
     let vaults = cluster.vaults("tool", 3).await;
@@ -353,7 +353,7 @@ async fn the_tool_and_the_sdk_have_it_removed_to_the_end() {
     assert_eq!(entities_removed, COUNT);
     assert!(said.contains("not to the end"), "one call was enough: {said}");
     assert_eq!(entities(&node, vaults[0]).await.len(), 1);
-    assert_eq!(entities(&node, vaults[1]).await.len(), 4, "nobody asked for that");
+    assert_eq!(entities(&node, vaults[1]).await.len(), 4, "a vault outside the scope was changed");
     let client = cluster.client().await;
     let reported = client.remove_expired(RemovalScope::Vault(vaults[1])).await.unwrap();
     assert_eq!(

@@ -1,4 +1,4 @@
-//! A node with a wrong clock reports it and leads nothing. Both end once the clock is right.
+//! A node with a skewed clock reports it and gives up leadership until its clock is corrected.
 
 use std::cell::Cell;
 
@@ -20,7 +20,7 @@ pub(crate) async fn led(node: &Node) -> Result<usize, String> {
 /// Waits until a node leads some shards, or none.
 pub(crate) async fn wait_leading(node: &Node, some: bool) {
     let is_right = |led: &Result<usize, String>| led.as_ref().is_ok_and(|led| (*led > 0) == some);
-    until("the node leads what it should", || led(node), is_right).await.unwrap();
+    until("the node gains or loses leadership", || led(node), is_right).await.unwrap();
 }
 
 /// The HTTP status of the readiness probe, and its line about the clock.
@@ -29,7 +29,8 @@ async fn probed(cluster: &Cluster, number: usize) -> (u16, String) {
     (code, text.lines().find(|line| line.contains("clock")).unwrap_or_default().to_owned())
 }
 
-/// Waits for a report of the node, whose clock is two hours behind: otherwise it would lose its replicas.
+/// Waits for a report from the node whose clock is two hours behind. If its reports were ignored, it would lose its
+/// replicas.
 async fn its_reports_still_count(cluster: &Cluster) {
     eventually("the clock is behind", async || {
         let text = cluster.metrics(VICTIM).await;
@@ -45,7 +46,7 @@ async fn its_reports_still_count(cluster: &Cluster) {
     };
     let before = Cell::new(silent_ms());
     eventually("the node reports", async || {
-        // A new leader of `_system` knows no time until the node has reported to it.
+        // A new leader of `_system` has no last-contact time until the node has reported to it.
         let now = silent_ms();
         let is_heard = before.replace(now) > now && now.is_some();
         if is_heard { Ok(()) } else { Err(now) }
@@ -54,7 +55,7 @@ async fn its_reports_still_count(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_wrong_clock_leads_nothing_until_it_is_right() {
+async fn clock_skew_removes_leadership_until_corrected() {
     let mut cluster = Cluster::start(3).await;
     let vaults = cluster.vaults("clocks", 8).await;
     let points = Points::of(&mut cluster, VICTIM).await;
@@ -63,7 +64,7 @@ async fn a_node_with_a_wrong_clock_leads_nothing_until_it_is_right() {
 
     points.set(&format!("clock::wall_step_ms=return({STEP_MS})\n")).await;
     let says_so = |(code, line): &(u16, String)| *code == 503 && line.contains("differs");
-    until("the node says that its clock is wrong", || probed(&cluster, VICTIM), says_so).await;
+    until("the node reports its clock skew", || probed(&cluster, VICTIM), says_so).await;
     wait_leading(&victim, false).await;
     assert_eq!(cluster.metric(VICTIM, "ledger_clock_is_off").await, 1.0);
     let text = cluster.metrics(VICTIM).await;
@@ -87,7 +88,7 @@ async fn a_node_with_a_wrong_clock_leads_nothing_until_it_is_right() {
         let time = success.block_header.unwrap().timestamp.unwrap().seconds;
         assert!((time - now_seconds().cast_signed()).abs() < 60, "a block of {time}");
     }
-    // It may have been elected while both others stood still, and keeps such a shard until it asks again.
+    // It may have been elected while both others were stalled, and leads such a shard until it retries the transfer.
     wait_leading(&victim, false).await;
     points.set(&format!("clock::wall_step_ms=return({})\n", -2 * STEP_MS)).await;
     its_reports_still_count(&cluster).await;
@@ -99,19 +100,19 @@ async fn a_node_with_a_wrong_clock_leads_nothing_until_it_is_right() {
     assert_eq!(cluster.metric(VICTIM, "ledger_clock_is_off").await, 0.0);
 }
 
-/// The transaction ID and height in the answer to a write.
+/// The transaction ID and height from the response to a write.
 async fn written(node: &Node, request: &v1::WriteRequest) -> (Option<v1::TxId>, u64) {
-    let success = eventually("the write is answered", || node.send(request.clone())).await;
+    let success = eventually("the write succeeds", || node.send(request.clone())).await;
     (success.tx_id, success.block_height)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clock_that_jumps_between_retries_changes_nothing() {
+async fn clock_jump_between_retries_preserves_deduplication() {
     const YEARS_MS: i64 = 10 * 365 * 24 * 3_600_000;
     let mut cluster = Cluster::start(3).await;
     let points = Points::of(&mut cluster, VICTIM).await;
     for (step_ms, name) in [(2 * STEP_MS, "hours"), (YEARS_MS, "years")] {
-        // One of a few vaults: its leader will get the wrong clock.
+        // Pick a vault whose leader is the node that gets the skewed clock.
         let vaults = cluster.vaults(name, 8).await;
         let led = || cluster.find_led(&vaults, |leader| leader == VICTIM);
         let vault = until("the node leads a vault", led, Option::is_some).await.unwrap();
@@ -124,7 +125,7 @@ async fn a_clock_that_jumps_between_retries_changes_nothing() {
 
         points.set(&format!("clock::wall_step_ms=return({step_ms})\n")).await;
         let is_off = async || {
-            // The node leads some of these before it notices its wrong clock.
+            // The node commits some of these writes before it detects the skew.
             written(&node, &write_request(vault, vec![set("other", b"1")])).await;
             cluster.metric(VICTIM, "ledger_clock_is_off").await
         };
@@ -135,14 +136,14 @@ async fn a_clock_that_jumps_between_retries_changes_nothing() {
         assert_eq!(written(&node, &transfer).await, first, "{name}: a retry afterwards");
         for node in cluster.nodes() {
             assert_eq!(node.read(vault, "balance").await.unwrap().unwrap(), b"2");
-            assert!(node.read(vault, "grant").await.unwrap().is_some(), "{name}: it is hidden");
+            assert!(node.read(vault, "grant").await.unwrap().is_some(), "{name}: the entity expired early");
         }
         cluster.wait_metric(VICTIM, "ledger_clock_is_off", |is_off| is_off == 0.0).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_clock_purges_nothing_after_a_restart_of_all() {
+async fn clock_skew_does_not_purge_early_after_full_restart() {
     const RETENTION: Duration = Duration::from_secs(12);
     const DAYS_MS: i64 = 40 * 24 * 3_600_000;
     let mut cluster = Cluster::start_with(3, &[("LEDGER_DELETED_RETENTION_S", "12")]).await;
@@ -157,7 +158,7 @@ async fn a_wrong_clock_purges_nothing_after_a_restart_of_all() {
     cluster.kill_all();
     points.write(&format!("clock::wall_step_ms=return({DAYS_MS})\n"));
     cluster.servers.iter_mut().for_each(|server| server.resume().unwrap());
-    // Some nodes purge what is due, by the time that most of them agree on.
+    // Purging follows the time that a quorum of nodes agrees on.
     let purged = async || {
         let mut purged = 0.0;
         for number in 0..3 {
@@ -168,5 +169,5 @@ async fn a_wrong_clock_purges_nothing_after_a_restart_of_all() {
     };
     until("a vault is purged", purged, |purged| *purged >= Some(1.0)).await;
     assert!(began.elapsed() >= RETENTION, "purged after {:?}", began.elapsed());
-    until("all of them are", purged, |purged| *purged >= Some(8.0)).await;
+    until("all vaults are purged", purged, |purged| *purged >= Some(8.0)).await;
 }

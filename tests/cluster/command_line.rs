@@ -1,4 +1,4 @@
-//! `ledger-cli` as a user runs it, with the demonstration.
+//! End-to-end tests of `ledger-cli`, including its `demo` command.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -11,29 +11,29 @@ use super::unwritable::what_cannot_be_written_is_said;
 
 const GRANT: &str = "document:7#viewer@user:alice";
 
-/// `ledger-cli` in its own directory.
+/// Runs `ledger-cli` in its own working directory.
 pub(super) struct Tool {
     pub(super) folder: PathBuf,
     pub(super) endpoints: String,
 }
 
 impl Tool {
-    /// A tool for the nodes that the cluster has now.
+    /// A CLI configured with the cluster's current nodes.
     pub(super) fn of(cluster: &Cluster) -> Tool {
         Tool::at(&cluster.directory("tool"), cluster)
     }
 
-    /// The same in a directory of the test.
+    /// Like `of`, with `folder` as the working directory.
     pub(super) fn at(folder: &Path, cluster: &Cluster) -> Tool {
         Tool { folder: folder.to_owned(), endpoints: cluster.addresses().join(",") }
     }
 
-    /// The tool without a node that answers.
+    /// A CLI whose endpoint is unreachable.
     pub(super) fn offline(folder: &Path) -> Tool {
         Tool { folder: folder.to_owned(), endpoints: "127.0.0.1:1".to_owned() }
     }
 
-    /// The command for a line, not run yet.
+    /// Builds the command for a command line without running it.
     pub(super) fn command(&self, line: &str) -> Command {
         let mut command = Command::new(tool_program());
         command
@@ -61,7 +61,7 @@ impl Tool {
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{line}: {error}: {text}"))
     }
 
-    /// The output of a command, or what it complains about.
+    /// The stdout of a command, or its stderr if it fails.
     pub(super) fn tries(&self, line: &str) -> Result<String, String> {
         let output = self.run(line);
         match output.status.success() {
@@ -83,7 +83,7 @@ impl Tool {
         said
     }
 
-    /// Asserts that a command fails with this exit code and these words.
+    /// Asserts that a command fails with this exit code and that its stderr contains `words`.
     pub(super) fn refuses(&self, line: &str, exit_code: i32, words: &[&str]) {
         let said = self.fails(line, exit_code);
         words.iter().for_each(|words| assert!(said.contains(words), "{line}: {said}"));
@@ -130,7 +130,7 @@ fn writes_and_reads(tool: &Tool) {
     assert_eq!(heights, [1, 2]);
 }
 
-/// Lists resources by type, and deletes a namespace with its vault, of which only the number remains.
+/// Lists resources by type, then deletes a vault and its namespace.
 fn resources_and_deletions(tool: &Tool) {
     tool.says("namespace create short-lived");
     tool.says("vault create -n short-lived");
@@ -169,7 +169,7 @@ fn resources_and_deletions(tool: &Tool) {
     tool.refuses("get -n never-there --key a", 1, &["does not exist, as the directory proves"]);
 }
 
-/// Receipts, checkpoints, lists and histories with proofs, and saved ones verified without a cluster.
+/// Checks receipts, checkpoints, verified lists and histories, and verifies saved proofs offline.
 fn the_past_is_proved(tool: &Tool) {
     let place = "-n acme -v 1";
     let written = tool.json(&format!("put {place} --key colour --value grey"));
@@ -235,7 +235,7 @@ fn a_deleted_key_has_a_history(tool: &Tool, place: &str) {
     );
 }
 
-/// A saved proof is verified without a cluster, and a modified one is refused with its own exit code.
+/// A saved proof verifies offline, and a modified one is rejected with a dedicated exit code.
 fn proofs_are_checked_offline(tool: &Tool) {
     tool.says(&format!("get -n acme -v 1 {GRANT} --save-proof grant.proof"));
     tool.says("--trust-on-first-use trust export cluster.trust");
@@ -243,7 +243,8 @@ fn proofs_are_checked_offline(tool: &Tool) {
     let said = offline.says("--trust cluster.trust verify grant.proof");
     assert!(said.contains(GRANT) && said.contains("present"), "{said}");
     let proof = std::fs::read(tool.folder.join("grant.proof")).unwrap();
-    // Not in the signed checkpoint: a damaged name makes a cosigner unknown, and the rest may be a majority.
+    // Avoid the signed checkpoint: a corrupt signer name only makes that cosigner unknown, and the rest may be a
+    // quorum.
     for place in [0, 1, proof.len() - 60, proof.len() - 1] {
         let mut damaged = proof.clone();
         damaged[place] ^= 1;
@@ -256,7 +257,7 @@ fn proofs_are_checked_offline(tool: &Tool) {
     offline.fails("get --no-such-option", 64);
 }
 
-/// A verifier that shares no code with the tool accepts the saved proofs, and refuses modified ones.
+/// The independent Python verifier accepts the saved proofs and rejects modified ones.
 fn the_second_verifier_reads_what_was_saved(tool: &Tool) {
     let Some(python) = ledger_test_support::verifier_python("Python verifier") else { return };
     let place = "-n acme -v 1";
@@ -312,7 +313,7 @@ fn nodes_are_shown(tool: &Tool, states: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_command_line_tool_does_its_work_from_end_to_end() {
+async fn cli_works_end_to_end() {
     let mut cluster = Cluster::start(3).await;
     let tool = Tool::of(&cluster);
     writes_and_reads(&tool);
@@ -330,9 +331,9 @@ async fn the_command_line_tool_does_its_work_from_end_to_end() {
     tool.says("put -n acme -v 1 --key colour --value green");
 }
 
-/// The demonstration also succeeds on a small directory.
+/// The demo also succeeds on a small input directory.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_demonstration_holds() {
+async fn demo_passes_its_checks() {
     let folder = tempfile::tempdir().unwrap();
     let input = folder.path().join("input");
     for directory in 0..40 {

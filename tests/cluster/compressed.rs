@@ -1,4 +1,4 @@
-//! Requests compressed with gzip: they are accepted, and a decompression bomb is not unpacked.
+//! Requests compressed with gzip are accepted, and decompression bombs are rejected.
 
 use ledger_proto::v1::ledger_client::LedgerClient;
 use ledger_proto::v1::read_service_client::ReadServiceClient;
@@ -11,12 +11,12 @@ use super::raw_call;
 
 /// Uncompressed size of a bomb; far above every limit.
 const BOMB_BYTES: usize = 192 << 20;
-/// Memory that a server may need to refuse a request: a message of the maximum size, in a buffer that grows by
-/// doubling, and what its allocator keeps.
+/// Memory that a server may need to reject a request: a maximum-size message in a buffer that grows by doubling, plus
+/// what the allocator retains.
 const REFUSAL_BYTES_MAX: u64 = 64 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn packed_requests_are_taken_and_bombs_are_not_unpacked() {
+async fn gzip_requests_are_accepted_and_bombs_rejected() {
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("packed", 1).await[0];
     let (node, server) = (cluster.node(0), &cluster.servers[0]);

@@ -1,4 +1,4 @@
-//! A vault's content as any node returns it: values at one height, expiry, writes with sequence numbers, blocks.
+//! Vault contents as served by any node: batch reads at one height, expiry, sequenced writes, and blocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -167,7 +167,7 @@ async fn counted_batches_are_taken_in_turn(nodes: &[Node], vault: VaultRef) {
         assert_mixed(batch(node, vault, "counts", (None, b"refused")).await, "sequence", 2);
         let request = v1::GetClientStateRequest { client_id: client_id("counts"), ..about(vault) };
         let state = node.reads().get_client_state(request).await.unwrap().into_inner();
-        assert_eq!(state.last_committed_sequence, 2, "refusals count nothing");
+        assert_eq!(state.last_committed_sequence, 2, "rejected writes do not advance the sequence");
         assert_eq!(node.read(vault, "counts").await.unwrap().as_deref(), Some(&b"2"[..]));
     }
     let keyed = batch(&nodes[0], vault, "keyed", (None, b"1")).await.unwrap();
@@ -199,14 +199,14 @@ async fn chain(node: &Node, vault: VaultRef, height: u64) -> Vec<(BlockHeader, V
         if tip.height >= height { Ok(tip) } else { Err(format!("{} of {height}", tip.height)) }
     })
     .await;
-    assert_eq!(tip.height, height, "nobody writes any more");
+    assert_eq!(tip.height, height, "no further writes are expected");
     let mut blocks: Vec<(BlockHeader, Vec<Digest>)> = Vec::new();
     for height in 0..=height {
         let request = v1::GetBlockRequest { height, ..about(vault) };
         let reported = node.reads().get_block(request).await.unwrap().into_inner().block.unwrap();
         let wire_header = reported.header.unwrap();
         let header = BlockHeader::decode(&wire_header.canonical).unwrap();
-        assert_eq!(block::header(&wire_header), Ok(header), "the readable fields say the same");
+        assert_eq!(block::header(&wire_header), Ok(header), "the decoded header fields match the canonical bytes");
         assert_eq!((header.vault, header.height), (vault, height));
         let previous = blocks.last().map_or(Digest::ZERO, |(before, _)| before.block_hash());
         assert_eq!(header.previous_hash, previous, "height {height}");
@@ -238,7 +238,7 @@ async fn block_range(
     Ok(node.reads().get_block_range(request).await?.into_inner())
 }
 
-/// Every range holds the same blocks as single requests, ends early where it would grow too large, and has no gap.
+/// Block ranges match single-block requests, are truncated at the response size limit, and have no gaps.
 async fn ranges_hold_the_blocks(nodes: &[Node], vault: VaultRef) {
     let large = vec![7; 1 << 20];
     for number in 0..10 {
@@ -254,8 +254,8 @@ async fn ranges_hold_the_blocks(nodes: &[Node], vault: VaultRef) {
         }
         let whole = block_range(node, vault, (0, u64::MAX)).await.unwrap();
         assert_eq!(whole.current_tip, tip);
-        assert!((whole.blocks.len() as u64) < tip, "ten of a MiB are more than an answer holds");
-        // Not every node knows who proposed a block, but all know its content.
+        assert!((whole.blocks.len() as u64) < tip, "ten 1 MiB blocks exceed the response size limit");
+        // Not every node knows a block's proposer, so compare only the content.
         let held = |block: &v1::Block| {
             (block.header.as_ref().unwrap().canonical.clone(), block.transactions.clone())
         };
@@ -307,7 +307,7 @@ async fn blocks_prove_what_they_hold(nodes: &[Node], vault: VaultRef) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_shows_the_same_contents() {
+async fn all_nodes_serve_the_same_contents() {
     let cluster = Cluster::start(3).await;
     let vaults = cluster.vaults("contents", 4).await;
     let nodes = cluster.nodes();

@@ -1,4 +1,4 @@
-//! Checkpoints that a majority cosigned, and what voters refuse to cosign.
+//! Checkpoints cosigned by a quorum, and the requests that voters reject.
 
 use ledger::transport::forwarding_proof::MemberPass;
 use ledger_client::{ClientError, Reason as ClientReason, VerifiedOptions};
@@ -29,10 +29,10 @@ async fn fresh_note(node: &Node, vault: VaultRef) -> SignedNote {
     SignedNote::parse(&answer.note).unwrap()
 }
 
-/// An entity of `_system` from the node's own rows.
+/// Reads an entity of `_system` through this node.
 async fn directory_entity(node: &Node, key: String) -> Vec<u8> {
     let ask = async || node.read(VaultRef::SYSTEM, &key).await;
-    eventually("an entity of the directory", ask).await.expect("it is there")
+    eventually("a metadata entity is read", ask).await.expect("it is there")
 }
 
 async fn bundle(cluster: &Cluster) -> TrustBundle {
@@ -41,7 +41,7 @@ async fn bundle(cluster: &Cluster) -> TrustBundle {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_checkpoint_is_cosigned_by_a_majority_also_while_a_voter_hangs() {
+async fn checkpoint_is_cosigned_by_quorum_with_one_voter_paused() {
     let cluster = Cluster::start(3).await;
     let vault = cluster.vaults("cosigned", 1).await[0];
     let bundle = bundle(&cluster).await;
@@ -53,13 +53,13 @@ async fn a_checkpoint_is_cosigned_by_a_majority_also_while_a_voter_hangs() {
         let node = cluster.node(number);
         let height = node.put_in_time(vault, "key", &[number as u8]).await;
         let note = fresh_note(&node, vault).await;
-        assert!(note.checkpoint().unwrap().size > height, "what was acknowledged is covered");
+        assert!(note.checkpoint().unwrap().size > height, "the checkpoint covers the acknowledged write");
         let counted = count(&note).unwrap_or_else(|error| panic!("{error}: {note:?}"));
         assert!(counted.keys >= 2, "{counted:?}");
         let lines = note.signatures.len();
-        assert_eq!(lines, counted.keys + 1, "the log's line and cosignatures that hold: {note:?}");
+        assert_eq!(lines, counted.keys + 1, "expected the log signature and only valid cosignatures: {note:?}");
     }
-    // Every voter was asked, and each has signed something by now.
+    // Every voter receives cosign requests, so each eventually signs something.
     for number in 0..3 {
         let signed = async || match cluster.metric(number, "ledger_cosignatures_total").await {
             0.0 => {
@@ -84,10 +84,10 @@ async fn a_checkpoint_is_cosigned_by_a_majority_also_while_a_voter_hangs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vault_that_is_written_to_all_the_time_is_signed_at_once() {
+async fn checkpoint_of_busy_vault_is_signed_without_retry() {
     let mut cluster = Cluster::start(3).await;
     let vault = cluster.vaults("busy", 1).await[0];
-    // So the one follower that is left must cosign.
+    // Leave only one follower, so that it must cosign.
     cluster.servers[2].kill();
     let node = cluster.node(0);
     node.put_in_time(vault, "key", b"first").await;
@@ -95,7 +95,7 @@ async fn a_vault_that_is_written_to_all_the_time_is_signed_at_once() {
     for _ in 0..5 {
         let request = v1::GetCheckpointRequest { fresh: true, ..about(vault) };
         node.ledger().get_checkpoint(request).await.unwrap();
-        // Until the voter has forgotten which log index it confirmed last.
+        // Wait until the voter's cache of its last confirmed log index has expired.
         tokio::time::sleep(Duration::from_millis(400)).await;
     }
     load.wait_more(1).await;
@@ -113,7 +113,7 @@ async fn proved_in_time(reader: &Client, vault: VaultRef) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_founded_with_all_voters_needs_every_one_of_them() {
+async fn checkpoint_threshold_all_requires_every_voter() {
     let mut cluster = Cluster::start_with(3, &[("LEDGER_NOTE_THRESHOLD", "all")]).await;
     let vault = cluster.vaults("unanimous", 1).await[0];
     let bundle = bundle(&cluster).await;
@@ -144,7 +144,7 @@ async fn a_cluster_founded_with_all_voters_needs_every_one_of_them() {
     let is_refused =
         |answer: &Result<_, Status>| answer.as_ref().is_err_and(|e| why(e) == expected);
     until("a refusal", ask, is_refused).await.unwrap_err();
-    // A client retries until its deadline and then gets no answer.
+    // The client retries until its deadline and then fails.
     let error = proved(&reader, vault).await.unwrap_err();
     assert!(matches!(error, ClientError::DeadlineExceeded { .. }), "{error:?}");
     assert_eq!(error.reason(), Some(&ClientReason::NotCosigned), "{error:?}");
@@ -152,7 +152,7 @@ async fn a_cluster_founded_with_all_voters_needs_every_one_of_them() {
     assert_eq!(proved_in_time(&reader, vault).await, 3);
 }
 
-/// A request to node 0 for a cosignature, in the name of node 1.
+/// A cosign request to node 0, sent as node 1.
 struct CosignCase {
     node: Node,
     pass: MemberPass,
@@ -206,7 +206,7 @@ impl CosignCase {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_cosigns_its_own_history_and_nothing_else() {
+async fn voter_cosigns_only_its_own_history() {
     if !may_be_open() {
         return;
     }
@@ -226,7 +226,7 @@ async fn a_voter_cosigns_its_own_history_and_nothing_else() {
     let cosigned = eventually("the tip is cosigned", cosigned).await;
     let signer = asking.signer().await;
     let line = signer.cosignature_line(&tip, cosigned.time, &cosigned.signature);
-    assert!(line.is_some(), "it holds");
+    assert!(line.is_some(), "the cosignature verifies");
     assert!((before - 1..=now_seconds()).contains(&cosigned.time), "{}", cosigned.time);
 
     type Change = fn(&mut internal::CosignRequest);
@@ -250,7 +250,7 @@ async fn a_voter_cosigns_its_own_history_and_nothing_else() {
     let fork = asking.refusal(|request| request.root = forged.0.to_vec()).await;
     assert_eq!(fork, Reason::Contradiction);
     assert_eq!(cluster.metric(0, name).await, 1.0, "it raises an alarm");
-    // Fewer blocks are a correct but outdated state of the log.
+    // A smaller size is a valid but outdated state of the log.
     assert!(earlier.size < tip.size, "{earlier:?} {tip:?}");
     let outdated = asking.refusal(|request| {
         (request.size, request.root) = (earlier.size, earlier.root.0.to_vec());
@@ -258,9 +258,9 @@ async fn a_voter_cosigns_its_own_history_and_nothing_else() {
     assert_eq!(outdated.await, Reason::Outdated);
 }
 
-/// Without a majority of cosignatures there is no verified answer, and the error says why.
+/// Without a quorum of cosignatures there is no verified response, and the error gives the reason.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_checkpoint_that_too_few_cosign_is_not_handed_out() {
+async fn checkpoint_without_quorum_is_not_served() {
     let cluster = Cluster::start_with(3, &[("FAILPOINTS", "cosign::answer=return")]).await;
     let vault = cluster.vaults("alone", 1).await[0];
     let node = cluster.node(0);
@@ -271,7 +271,7 @@ async fn a_checkpoint_that_too_few_cosign_is_not_handed_out() {
         Err(status) if why(&status).1 == "NOT_COSIGNED" => Ok(status),
         Err(status) => Err(status),
     };
-    let status = eventually("too few cosign", refused).await;
+    let status = eventually("the checkpoint request fails with NOT_COSIGNED", refused).await;
     assert_eq!(status.code(), Code::Unavailable);
     assert!(status.message().contains("1 voters"), "{}", status.message());
     // Requests without proofs are served.

@@ -1,5 +1,5 @@
-//! A process that crashes at any step of a batch, under load: around the log's write and sync, the sending of messages,
-//! the writing of rows, and the answers.
+//! Crashes a node under load at each step of a batch: before and after sending messages, writing and syncing the log,
+//! writing rows, and responding.
 
 use super::alike::assert_alike;
 use super::harness::*;
@@ -19,14 +19,14 @@ const STEPS: [&str; 9] = [
     "crash::replied",
 ];
 
-/// Restarts a stopped server so that it crashes when it reaches the step for this time.
+/// Restarts a stopped server so that it crashes after passing `step` `time` times.
 fn arm(server: &mut Server, step: &str, time: usize) {
     set_variable(server.spec_mut(), POINTS, Some(&format!("{step}={time}*off->panic")));
     server.resume().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_process_may_end_at_every_step_of_a_round() {
+async fn crash_at_any_step_loses_no_acknowledged_write() {
     let mut cluster = Cluster::start_with(3, &[SHORT_TICK]).await;
     let vaults = cluster.vaults("crash-points", 3).await;
     let client = cluster.client().await;

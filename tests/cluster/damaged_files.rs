@@ -1,4 +1,4 @@
-//! Flipped bits in a node's files: one replica is rebuilt, and the node does not end.
+//! Bit flips in a node's SST files cause one replica to be rebuilt, and the node keeps running.
 
 use std::path::Path;
 
@@ -37,13 +37,14 @@ async fn written(settings: &[(&str, &str)], shards: usize) -> (Cluster, Client, 
         }
     }
     assert_alike(&cluster, &vaults).await;
-    // A start flushes the rows in memory to files.
+    // A restart flushes the memtables to SST files.
     cluster.kill_all();
     cluster.resume_all().await;
     (cluster, client, vaults)
 }
 
-/// Flips a bit of a value in every table file of a family that contains it. Each file names its family near its end.
+/// Flips a bit of `value` in every SST file of a column family that contains it. A file names its column family near
+/// its end.
 fn flip(data_dir: &Path, family: &str, value: &[u8]) -> usize {
     let needle = &value[VALUE_BYTES / 2..][..40];
     let name = format!("name{family}");
@@ -66,18 +67,18 @@ fn flip(data_dir: &Path, family: &str, value: &[u8]) -> usize {
     flipped
 }
 
-/// Waits until a node has rebuilt a replica and none of its replicas is damaged.
+/// Waits until a node has rebuilt a replica and has no corrupt replica left.
 async fn wait_rebuilt(cluster: &Cluster, number: usize) {
     let counts = async || {
         let rebuilt = cluster.metric(number, "ledger_replicas_rebuilt_total").await;
         (rebuilt, cluster.metric(number, "ledger_replicas_damaged").await)
     };
-    until("the damaged replica is rebuilt", counts, |one| one.0 > 0.0 && one.1 == 0.0).await;
+    until("the corrupt replica is rebuilt", counts, |one| one.0 > 0.0 && one.1 == 0.0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_bit_costs_one_replica_a_snapshot_and_ends_no_node() {
-    // No scrubbing: the state machine, a reader or another node finds the damage.
+async fn sst_bit_flip_rebuilds_replica_without_restart() {
+    // Disable scrubbing, so that the state machine, a reader or another node detects the corruption.
     let settings =
         [("LEDGER_SHARDS", "2"), ("LEDGER_TICK_MS", "20"), ("LEDGER_SCRUB_BYTES_PER_SECOND", "0")];
     let (mut cluster, client, vaults) = written(&settings, 2).await;
@@ -106,7 +107,7 @@ async fn a_flipped_bit_costs_one_replica_a_snapshot_and_ends_no_node() {
             wait_rebuilt(&cluster, victim).await;
         }
         assert_alike(&cluster, &vaults).await;
-        assert_eq!(cluster.servers[victim].process_id(), process, "the same process goes on");
+        assert_eq!(cluster.servers[victim].process_id(), process, "the process must not restart");
         // Once more, now from the contents of its files.
         cluster.servers[victim].kill();
         cluster.resume(victim).await;
@@ -118,7 +119,7 @@ async fn a_flipped_bit_costs_one_replica_a_snapshot_and_ends_no_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_cannot_cut_a_snapshot_steps_aside_for_one_that_can() {
+async fn leader_with_corrupt_snapshot_source_transfers_leadership() {
     let without_scrub = ("LEDGER_SCRUB_BYTES_PER_SECOND", "0");
     let settings = [SOON_GONE, SHORT_TICK, ("LEDGER_SHARDS", "1"), without_scrub];
     let (mut cluster, client, vaults) = written(&settings, 1).await;
@@ -168,16 +169,16 @@ async fn a_leader_that_cannot_cut_a_snapshot_steps_aside_for_one_that_can() {
     assert_alike(&cluster, &vaults).await;
 }
 
-/// How often a server has reported a shortage.
+/// How many times a server has logged resource exhaustion.
 fn shortages(server: &Server) -> usize {
     let log = std::fs::read_to_string(&server.spec().log_file).unwrap();
-    log.matches("shards wait until").count()
+    log.matches("retrying read").count()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shortage_of_files_delays_a_node_and_damages_nothing() {
+async fn descriptor_exhaustion_stalls_shards_without_marking_corruption() {
     let (mut cluster, client, vaults) = written(&[("LEDGER_SHARDS", "2"), SHORT_TICK], 2).await;
-    // Its shards sleep until the next write.
+    // After the restart, its shards hibernate until the next write.
     let points = Points::of(&mut cluster, 0).await;
     let process = cluster.servers[0].process_id();
     for key in 0..3 {
@@ -192,7 +193,7 @@ async fn a_shortage_of_files_delays_a_node_and_damages_nothing() {
         assert_alike(&cluster, &vaults).await;
     }
     assert_eq!(cluster.servers[0].process_id(), process);
-    // Nothing follows from rows that are missing, although others can be read.
+    // If only one column family is unreadable, the node must not treat its rows as absent.
     cluster.servers[0].kill();
     points.write("store::shortage=return(vaults)");
     let before = shortages(&cluster.servers[0]);

@@ -1,4 +1,4 @@
-//! Deletion of vaults and namespaces: every node refuses them forever, even if its copy of `_system` is behind.
+//! Deletion of vaults and namespaces. Every node rejects them permanently, even if its copy of `_system` is stale.
 
 use ledger_proto::v1::ReadConsistency::{Eventual, Linearizable};
 use ledger_proto::v1::get_namespace_request::Lookup;
@@ -64,7 +64,7 @@ pub(crate) async fn listed(
     vaults.map(|vault| (vault.vault_id.unwrap().id, vault.status())).collect()
 }
 
-/// The first announced block shows that the stream has started; then it waits for the next.
+/// Opens a block watch and consumes the first block, which shows that the stream has started.
 async fn watch(node: &Node, vault: VaultRef) -> tonic::Streaming<v1::BlockAnnouncement> {
     let request = v1::WatchBlocksRequest { start_height: 1, ..about(vault) };
     let mut blocks = node.reads().watch_blocks(request).await.unwrap().into_inner();
@@ -77,7 +77,7 @@ pub(crate) async fn is_not_made_again(node: &Node, vault: VaultRef, reason: &str
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_vault_is_refused_everywhere_and_for_ever() {
+async fn deleted_vault_is_rejected_permanently_on_all_nodes() {
     let mut cluster = Cluster::start_with(3, &[("LEDGER_AUTO_CREATE_VAULTS", "true")]).await;
     let vaults = cluster.vaults("doomed", 2).await;
     let (gone, stays, namespace) = (vaults[0], vaults[1], vaults[0].namespace);
@@ -108,7 +108,7 @@ async fn a_deleted_vault_is_refused_everywhere_and_for_ever() {
         assert_eq!(listed(node, namespace, true).await, all);
         is_refused(node, gone, "VAULT_DELETED").await;
         is_not_made_again(node, gone, "VAULT_DELETED").await;
-        assert_eq!(delete_vault(node, gone).await.unwrap(), first, "once more tells the same");
+        assert_eq!(delete_vault(node, gone).await.unwrap(), first, "deletion is idempotent");
         let mut health = HealthServiceClient::new(node.channel.clone());
         assert_gone(health.check(naming(gone)).await, "VAULT_DELETED");
         node.put(stays, "b", b"1").await.unwrap();
@@ -146,7 +146,7 @@ async fn namespaces(node: &Node, include_deleted: bool) -> Vec<(String, v1::Name
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namespace_is_deleted_after_its_vaults_and_frees_its_name() {
+async fn namespace_deletion_requires_no_vaults_and_frees_name() {
     let cluster = Cluster::start(3).await;
     let vault = cluster.vaults("doomed", 1).await[0];
     let (nodes, namespace) = (cluster.nodes(), vault.namespace);
@@ -185,7 +185,7 @@ async fn a_namespace_is_deleted_after_its_vaults_and_frees_its_name() {
     }
     let client = cluster.client().await;
     let next = client.create_namespace("doomed").await.unwrap();
-    assert_eq!(next, NamespaceId(namespace.0 + 1), "the name is free, the number is not");
+    assert_eq!(next, NamespaceId(namespace.0 + 1), "the name is reused, the ID is not");
     assert_eq!(client.namespace_by_name("doomed").await.unwrap().id, next);
     nodes[0].put(VaultRef { namespace: next, vault: VaultId(0) }, "a", b"1").await.unwrap();
     // The SDK returns the same as the raw calls.
@@ -200,7 +200,7 @@ async fn a_namespace_is_deleted_after_its_vaults_and_frees_its_name() {
 const VAULTS: usize = 9;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_directory_is_behind_refuses_a_deleted_vault() {
+async fn deleted_vault_is_rejected_by_node_with_stale_metadata() {
     let points = [(); 3].map(|()| Points::new());
     let mut settings = points.iter().map(Points::setting);
     let cluster = Cluster::start_as(3, |spec| {
@@ -212,14 +212,14 @@ async fn a_node_whose_directory_is_behind_refuses_a_deleted_vault() {
     for &vault in &vaults {
         cluster.node(0).put(vault, "a", b"1").await.unwrap();
     }
-    // Leaders do not move once they are balanced, so that of `_system` does not move to the node that is behind.
+    // Leaders do not move once they are balanced, so the stale node will not become the leader of `_system`.
     leaders_are_spread(&cluster.nodes()).await;
     let behind = (cluster.leader(0).await + 1) % 3;
     points[behind].set("directory::stale=return\n").await;
 
     let (node, other, namespace) =
         (cluster.node(behind), cluster.node((behind + 1) % 3), vaults[0].namespace);
-    // A shard that the node leads does not learn of a deletion that is missing in the node's copy of `_system`.
+    // Skip shards that the stale node leads: they would not learn of a deletion that its copy of `_system` lacks.
     let mut deleted = Vec::new();
     for &vault in &vaults {
         let reported = other.admin().get_vault(naming(vault)).await.unwrap().into_inner();
@@ -236,7 +236,7 @@ async fn a_node_whose_directory_is_behind_refuses_a_deleted_vault() {
         // Its own replica knows it once it has applied the deletion.
         let (key, consistency) = ("a".to_owned(), Eventual.into());
         let request = v1::ReadRequest { key, consistency, ..about(vault) };
-        let what = "the replica that is behind in the directory refuses";
+        let what = "the node with stale metadata rejects local reads";
         let is_refused = |answer: &Result<_, Status>| {
             answer.as_ref().is_err_and(|status| why(status).1 == "VAULT_DELETED")
         };

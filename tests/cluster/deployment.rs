@@ -1,4 +1,4 @@
-//! The settings that the binary reports, compared with the deployment manifest and what operators rely on.
+//! Compares the settings that the binary reports with the deployment manifest and the documented defaults.
 
 use std::collections::BTreeMap;
 use std::process::{Command, Output};
@@ -33,10 +33,10 @@ fn settings(environment: &[(&str, &str)]) -> BTreeMap<String, Value> {
 }
 
 #[test]
-fn promised_names_have_their_defaults() {
+fn settings_have_documented_defaults() {
     let settings = settings(&[]);
     for (name, default) in PROMISED {
-        let row = settings.get(name).unwrap_or_else(|| panic!("{name} is no setting"));
+        let row = settings.get(name).unwrap_or_else(|| panic!("{name} is not a setting"));
         assert_eq!((&row["default"], &row["value"]), (&default.into(), &default.into()), "{name}");
         assert_eq!(row["origin"], "default");
     }
@@ -44,19 +44,19 @@ fn promised_names_have_their_defaults() {
     {
         assert!(settings.contains_key(name), "{name}");
     }
-    // Since nodes come and go: how long one may be silent, and how long one waits to be let go. Since vaults leave
-    // quarantine: whether operators want to look first. Since hot shards are split: from how many writes on.
-    // Since connections can be encrypted: where the certificate is. Since leader leases: whether the clock can stop.
+    // Raise this limit only for a setting that operators need, such as the node-loss timeout, manual review of
+    // quarantined vaults, the write rate for splitting, the TLS directory, or whether the clock can stop under a leader
+    // lease.
     assert!(settings.len() <= 46, "{} settings", settings.len());
 }
 
 #[test]
-fn the_manifest_sets_what_the_binary_knows() {
+fn manifest_sets_only_known_settings() {
     let deployed = Manifest::read().environment;
     assert!(deployed.len() >= 4, "{deployed:?}");
     let known = settings(&[]);
     for (name, _) in &deployed {
-        assert!(known.contains_key(name), "{name} is deployed and no setting");
+        assert!(known.contains_key(name), "the manifest sets unknown setting {name}");
     }
     let environment: Vec<(&str, &str)> =
         deployed.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -70,7 +70,7 @@ fn the_manifest_sets_what_the_binary_knows() {
 }
 
 #[test]
-fn flags_go_before_the_environment_and_that_before_the_file() {
+fn settings_precedence_is_flag_then_environment_then_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("ledger.toml");
     std::fs::write(&file, "shards = 2\ntick_ms = 70\nzone = \"file\"\n").unwrap();
@@ -92,7 +92,7 @@ fn flags_go_before_the_environment_and_that_before_the_file() {
     assert!(text.contains("LEDGER_SHARDS=3  # environment"), "{text}");
 }
 
-/// Variables for the tools, in the same shell or pod, are not an error for a server.
+/// Flags before the subcommand are applied and validated too.
 #[test]
 fn settings_before_a_subcommand_take_effect() {
     let mut command = Command::new(server_program());
@@ -103,7 +103,7 @@ fn settings_before_a_subcommand_take_effect() {
 }
 
 #[test]
-fn variables_of_the_tools_are_none_of_the_server() {
+fn settings_ignore_cli_environment_variables() {
     let mut names = Vec::new();
     for arguments in [&["--help"][..], &["get", "--help"], &["workload", "run", "--help"]] {
         let mut command = Command::new(tool_program());
@@ -121,10 +121,9 @@ fn variables_of_the_tools_are_none_of_the_server() {
     assert!(output.status.success() && said.is_empty(), "{said}");
 }
 
-/// The script that fills the image makes the names under which operators call the tool, and leaves out what they do not
-/// need.
+/// The script that populates the image creates the CLI's aliases and strips debug information.
 #[test]
-fn the_image_has_every_name_of_the_tool_and_small_programs() {
+fn image_has_cli_aliases_and_stripped_binaries() {
     const SERVER_BYTES_MAX: u64 = 60_000_000;
     let folder = tempfile::tempdir().unwrap();
     let (build, programs) = (server_program().parent().unwrap(), folder.path().join("programs"));

@@ -1,4 +1,4 @@
-//! Full and slow disks: what continues, what is refused, and what recovers by itself.
+//! Behavior on full and slow disks: what keeps working, what is rejected, and what recovers automatically.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,13 +16,13 @@ use super::points::Points;
 const DISK_MEBIBYTES: u32 = 160;
 const VALUE_BYTES: usize = 200_000;
 
-/// A disk with its own size. Unmounted when dropped.
+/// A tmpfs with a size limit. Unmounted when dropped.
 pub(super) struct Disk {
     folder: TempDir,
 }
 
 impl Disk {
-    /// `None` where this process may not mount; prints why.
+    /// Returns `None` and prints the reason if this process may not mount.
     fn mount() -> Option<Disk> {
         let folder = tempfile::tempdir().unwrap();
         let options = format!("size={DISK_MEBIBYTES}m");
@@ -63,7 +63,7 @@ impl Drop for Disk {
     }
 }
 
-/// True if the command succeeded. Programs that do not take the path as last argument get it as `of=`.
+/// Runs a program on `path`, which is the last argument, or `of=` for `dd`. Returns whether it succeeded.
 fn run(program: &str, arguments: &[&str], path: &Path) -> bool {
     let mut command = Command::new(program);
     command.args(arguments);
@@ -95,7 +95,7 @@ fn value(number: usize) -> Vec<u8> {
     value
 }
 
-/// Writes until the cluster refuses; returns the number of values written.
+/// Writes until the cluster reports low disk space. Returns the number of values written.
 pub(super) async fn write_until_full(node: &Node, vault: VaultRef) -> usize {
     for number in 0.. {
         let status = match node.put(vault, &format!("key-{number}"), &value(number)).await {
@@ -113,7 +113,7 @@ pub(super) async fn write_until_full(node: &Node, vault: VaultRef) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn equal_disks_that_fill_up_together_stop_new_data_and_nothing_else() {
+async fn full_disks_reject_only_new_data() {
     let Some((disks, mut cluster)) = start_on_disks().await else { return };
     let vault = cluster.vaults("full", 1).await[0];
     let node = cluster.node(0);
@@ -129,17 +129,17 @@ async fn equal_disks_that_fill_up_together_stop_new_data_and_nothing_else() {
     // Everything except new data continues: reads, deletions, elections, restarts.
     cluster.assert_ready().await;
     assert_eq!(node.read(vault, "key-3").await.unwrap(), Some(value(3)));
-    // For a moment the leader may have no byte left to note it in, while RocksDB merges files.
+    // Retry: during a RocksDB compaction the leader may briefly have no free space even for a deletion.
     let delete = async |key| node.send(write_request(vault, vec![delete(key)])).await;
     eventually("an entity is deleted", || delete("key-0")).await;
     for number in 0..3 {
         cluster.servers[number].kill();
         cluster.resume(number).await;
     }
-    let gone = eventually("reads go on", async || node.read(vault, "key-0").await).await;
+    let gone = eventually("reads still work", async || node.read(vault, "key-0").await).await;
     assert_eq!(gone, None);
-    eventually("deletions go on", || delete("key-1")).await;
-    eventually("new data is still refused", async || {
+    eventually("deletions still work", || delete("key-1")).await;
+    eventually("new data is still rejected", async || {
         match node.put(vault, "more", &value(0)).await {
             Err(status) if why(&status).1 == "DISK_SPACE_LOW" => Ok(()),
             other => Err(format!("{other:?}")),
@@ -148,7 +148,7 @@ async fn equal_disks_that_fill_up_together_stop_new_data_and_nothing_else() {
     .await;
 
     disks.iter().for_each(|disk| disk.grow(3 * DISK_MEBIBYTES));
-    eventually("new data is taken again", async || node.put(vault, "more", &value(0)).await).await;
+    eventually("new data is accepted again", async || node.put(vault, "more", &value(0)).await).await;
     for number in 2..written {
         let found = node.read(vault, &format!("key-{number}")).await.unwrap();
         assert!(found == Some(value(number)), "key-{number} is not what was written");
@@ -156,7 +156,7 @@ async fn equal_disks_that_fill_up_together_stop_new_data_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_without_a_free_byte_costs_its_node_the_lead_and_not_its_life() {
+async fn full_disk_transfers_leadership_without_crash() {
     let Some((disks, mut cluster)) = start_on_disks().await else { return };
     let vaults = cluster.vaults("one-full", 4).await;
     let victim = cluster.leader_of(vaults[0]).await;
@@ -166,7 +166,7 @@ async fn a_disk_without_a_free_byte_costs_its_node_the_lead_and_not_its_life() {
     for vault in &vaults {
         other.put_in_time(*vault, "key", b"written").await;
     }
-    // A node can also start with only its reserve.
+    // The node can also start with only its reserved space.
     assert!(cluster.servers[victim].process_id().is_some(), "the node runs");
     cluster.servers[victim].kill();
     disks[victim].fill();
@@ -176,7 +176,7 @@ async fn a_disk_without_a_free_byte_costs_its_node_the_lead_and_not_its_life() {
     Operator::of(&cluster).eventually_says("ledger-admin cluster-status", 10, &full).await;
 
     disks[victim].clear();
-    eventually("the node has what it missed", async || {
+    eventually("the node catches up", async || {
         let behind = node.shards().await?;
         let reads = node.read(vaults[0], "key").await.map_err(|status| status.to_string())?;
         let room = cluster.metric(victim, "ledger_replicas_missing").await;
@@ -189,7 +189,7 @@ async fn a_disk_without_a_free_byte_costs_its_node_the_lead_and_not_its_life() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_slow_disk_leads_nothing() {
+async fn slow_disk_transfers_leadership() {
     let mut cluster = Cluster::start(3).await;
     let vaults = cluster.vaults("slow", 8).await;
     let victim = cluster.leader_of(vaults[0]).await;
@@ -207,7 +207,7 @@ async fn a_node_with_a_slow_disk_leads_nothing() {
     until("the node leads nothing", led_after_writes, |led| *led == Ok(0)).await.unwrap();
     let text = cluster.metrics(victim).await;
     assert!(text.contains("ledger_leadership_obstacle{reason=\"slow_disk\"} 1"), "{text}");
-    // Others keep leading, although this node would be preferred for some shards if all disks were equal.
+    // Leadership does not return, although this node is the preferred leader of some shards.
     for vault in vaults.iter().cycle().take(40) {
         cluster.node((victim + 1) % 3).put_in_time(*vault, "key", b"value").await;
         assert_eq!(led(&node).await.unwrap(), 0, "a shard came back to the slow disk");

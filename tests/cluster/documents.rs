@@ -1,6 +1,6 @@
-//! The commands in the documents, run as they are written there, one after the other, on one cluster.
+//! Runs the commands in the documentation verbatim and in order, on one cluster.
 //!
-//! Owns what their placeholders stand for, and the few that other tests run, because they need another cluster.
+//! Defines the values of their placeholders, and lists the few commands that other tests cover.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use ledger_tests::{on_terminal, repository_file, server_program, tool_program};
 
 use super::harness::*;
 
-/// Commands that need more nodes, another cluster or an answer at a terminal, and the tests that run them.
+/// Commands that need more nodes, another cluster or interactive confirmation, with the tests that run them.
 const ELSEWHERE: [(&str, &str); 20] = [
     ("ledger-admin access enable --tls certs/admin", "a_closed_cluster_obeys_its_grants"),
     ("ledger-admin access whoami --tls certs/writer", "a_closed_cluster_obeys_its_grants"),
@@ -75,7 +75,7 @@ const ELSEWHERE: [(&str, &str); 20] = [
     ),
 ];
 
-/// A directory with the programs, and a shell in it.
+/// A shell with its own working directory and the binaries in `PATH`.
 struct Shell {
     folder: PathBuf,
     endpoints: String,
@@ -106,7 +106,7 @@ impl Shell {
         command
     }
 
-    /// Runs a line that must end with this code, and returns its output.
+    /// Runs a command line that must exit with this code, and returns its output.
     fn says(&self, line: &str, code: i32) -> String {
         let output = self.command(line).output().unwrap();
         let complaint = String::from_utf8_lossy(&output.stderr);
@@ -115,7 +115,7 @@ impl Shell {
     }
 }
 
-/// True if there is this test, in a file that also has the command's first two words.
+/// Whether the test `name` exists in a file that also contains the command's first two words and its flags.
 fn has_test(name: &str, line: &str) -> bool {
     let words: Vec<&str> = line.split(' ').skip(1).collect();
     let (function, command) = (format!("fn {name}("), words[..2].join(" "));
@@ -129,14 +129,14 @@ fn has_test(name: &str, line: &str) -> bool {
     })
 }
 
-/// Changes the last byte, which a proof does not survive.
+/// Writes a copy of the proof with its last byte changed, which must fail verification.
 fn forge(folder: &Path) {
     let mut proof = std::fs::read(folder.join("plan.proof")).unwrap();
     *proof.last_mut().unwrap() ^= 1;
     std::fs::write(folder.join("forged.proof"), proof).unwrap();
 }
 
-/// Runs every command of the documents that is complete. Returns how many.
+/// Runs every complete command in the documentation. Returns how many ran.
 fn run_all(shell: &Shell, cluster: &Cluster) -> usize {
     let addresses = cluster.addresses();
     let address = &addresses[0];
@@ -157,7 +157,7 @@ fn run_all(shell: &Shell, cluster: &Cluster) -> usize {
             ("METHOD", "ledger.v1.Ledger/GetStatus"),
             ("SERVICE/METHOD", "ledger.v1.Ledger/GetStatus"),
             ("CLUSTER_ID", cluster_id),
-            // A load test of the benchmarks' page.
+            // Shortens a load test from the benchmark documentation.
             ("30s", "200ms"),
         ];
         let placeholders = [&here[..], &COMMAND_PLACEHOLDERS].concat();
@@ -183,7 +183,7 @@ fn run_all(shell: &Shell, cluster: &Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_command_of_the_documents_works_as_it_is_written() {
+async fn documented_commands_run_as_written() {
     let cluster = Cluster::start(3).await;
     let shell = Shell::new(&cluster);
     for line in [

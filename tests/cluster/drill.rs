@@ -1,8 +1,8 @@
-//! The drill: outages and planned work as operators go through them, with the documented commands, and how long each
-//! takes. `cargo xtask drill` runs it; docs/operations/drills.md describes each.
+//! Operational drills: outages and maintenance, handled with the documented commands and timed. `cargo xtask drill`
+//! runs them, and `docs/operations/drills.md` describes each.
 //!
-//! Owns what is measured. The nodes have the settings that they are shipped with, and a client writes all the time. Must
-//! never set a time limit for a step, beyond that of a hung test.
+//! Nodes use their default settings, and a client writes continuously. The drills only measure: their sole timeout is
+//! there to detect a hung test.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -26,14 +26,14 @@ use super::updates::{assert_level, update};
 
 const STEP_TIME_MAX: Duration = Duration::from_secs(480);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Entities that the vault has before something happens, and the length of their values.
+/// Number of entities written before the drill, and the size of their values.
 const ENTITIES: usize = 20_000;
 const VALUE_BYTES: usize = 1_000;
 const BATCH: usize = 500;
-/// The node's program of an older build, from which `all_nodes_are_updated` updates.
+/// Environment variable with the older server binary that `all_nodes_are_updated` upgrades from.
 const OLDER_VARIABLE: &str = "LEDGER_OLDER_NODE";
 
-/// A client that writes one entity after the other.
+/// A client that writes in a loop and tracks its longest write.
 struct Writer {
     stop: Arc<AtomicBool>,
     longest: JoinHandle<Duration>,
@@ -61,7 +61,7 @@ impl Writer {
     }
 }
 
-/// Prints a row of a table: what happened, how long each step took, and the longest write meanwhile.
+/// Prints a table row: the event, the duration of each step, and the longest write during the drill.
 fn report(event: &str, steps: &[(&str, Duration)], pause: Option<Duration>) {
     let steps: Vec<String> =
         steps.iter().map(|(step, time)| format!("{step}: {:.1} s", time.as_secs_f64())).collect();
@@ -109,18 +109,18 @@ impl Drill {
         Drill { cluster, client, vault }
     }
 
-    /// How long a command takes that must succeed, repeated until it does.
+    /// Retries a command until it succeeds, and returns the total time.
     async fn command(&self, line: &str) -> Duration {
         let tool = Tool::of(&self.cluster);
         timed(async || tokio::task::block_in_place(|| tool.tries(line)).map(drop)).await
     }
 
-    /// How long it takes until everything is there and works.
+    /// Returns the time until the cluster reports healthy.
     async fn healthy(&self) -> Duration {
         self.command("cluster-status --wait-healthy 8m").await
     }
 
-    /// Restarts a node with another build, and waits until its own replica has a write that came after that.
+    /// Restarts a node with another binary, and waits until its replica has applied a subsequent write.
     async fn install(&mut self, number: usize, program: &Path) {
         update(&mut self.cluster, number, |spec| spec.binary = program.to_owned()).await;
         let (vault, replicas) = (self.vault, self.cluster.replicas());
@@ -129,14 +129,14 @@ impl Drill {
     }
 }
 
-/// The program to update from: that of an older build, or ours if none is given.
+/// The binary to upgrade from: an older build, or the current one if none is given.
 fn older_program() -> PathBuf {
     let Some(program) = std::env::var_os(OLDER_VARIABLE).map(PathBuf::from) else {
         eprintln!("{OLDER_VARIABLE} is not set, so both builds are the same");
         return server_program().to_owned();
     };
     let is_usable = program.is_absolute() && program.is_file();
-    assert!(is_usable, "{OLDER_VARIABLE}={} is no absolute path of a program", program.display());
+    assert!(is_usable, "{OLDER_VARIABLE}={} is not an absolute path to a binary", program.display());
     program
 }
 
@@ -251,7 +251,7 @@ async fn disks_fill_up() {
         .await
     };
     let enlarged = accepted().await;
-    // Now something else than the node fills them.
+    // Now fill the disks with unrelated files.
     disks.iter().for_each(Disk::fill);
     write_until_full(&node, vault).await;
     disks.iter().for_each(Disk::clear);
@@ -274,7 +274,7 @@ async fn all_nodes_are_updated() {
         drill.install(number, newer).await;
     }
     let updated = begun.elapsed();
-    // The older build must understand what newer ones have written, to the log and to its own disk.
+    // A rollback must work: the older build has to read what newer ones wrote to the log and to its disk.
     let begun = Instant::now();
     drill.install(0, &older).await;
     let taken_back = begun.elapsed();

@@ -1,4 +1,5 @@
-//! Nodes that come and go while the cluster serves: they get replicas and leaders, and leave without a trace.
+//! Adding and removing nodes while the cluster serves. New nodes receive replicas and leaders, and removed nodes leave
+//! no state behind.
 
 use std::future::Future;
 
@@ -15,13 +16,13 @@ use super::load::{AcknowledgedWrites, Load, assert_held};
 use super::points::Points;
 use super::proofs::verifying;
 
-/// A minute of the planner's time in four seconds: reports come three times a second, and shards rest for 40 seconds.
+/// Runs the planner's clock 15 times faster: nodes report three times a second, and a shard's cooldown is 40 seconds.
 pub(super) const SPEED: (&str, &str) = (PLANNER_SPEED_VARIABLE, "15");
-/// Timeout for changes of many shards, one after the other.
+/// Timeout for changing the replicas of many shards in sequence.
 pub(super) const MOVES_TIME_MAX: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits for replicas to be where they should be.
+/// Like `eventually`, with a longer timeout for replica placement.
 pub(super) async fn placed<T, F>(what: &str, mut ask: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, String>>,
@@ -40,7 +41,7 @@ async fn nodes(client: &Client) -> Result<Vec<v1::OperatedNode>, String> {
     Ok(client.list_nodes(false).await.map_err(|error| error.to_string())?.nodes)
 }
 
-/// Waits until each shard has three voters, none of them on `without`, and no shard changes.
+/// Waits until each shard has three voters, none of them on `without`, and no replica change is in progress.
 pub(super) async fn wait_three_voters(client: &Client, without: &[&str]) {
     wait_shards(client, "each shard has three voters", |shard| {
         shard.nodes.len() == 3 && !shard.nodes.iter().any(|node| without.contains(&node.as_str()))
@@ -48,7 +49,7 @@ pub(super) async fn wait_three_voters(client: &Client, without: &[&str]) {
     .await;
 }
 
-/// Waits until each shard is as it should be, and none changes.
+/// Waits until each shard satisfies `is_right` and no replica change is in progress.
 async fn wait_shards(client: &Client, what: &str, is_right: impl Fn(&v1::OperatedShard) -> bool) {
     placed(what, || async {
         let shards = client.list_shards().await.map_err(|error| error.to_string())?;
@@ -70,13 +71,14 @@ async fn change_factor(tool: &Tool, client: &Client) {
     .await;
     for factor in [5, 3] {
         tool.json(&format!("cluster set replication-factor {factor}"));
-        // `_system` has as many voters as there are nodes for, once these have been there for long.
+        // `_system` is exempt: it grows its voter set with the number of nodes, once they have been members for long
+        // enough.
         let is_right = |shard: &v1::OperatedShard| shard.shard == 0 || shard.nodes.len() == factor;
-        wait_shards(client, "data shards have as many voters", is_right).await;
+        wait_shards(client, "data shards have the new number of voters", is_right).await;
     }
 }
 
-/// Waits until three nodes are level in each vault, wherever its shard is now, and asserts that they have its writes.
+/// Waits until three replicas of each vault have converged, wherever they are, and asserts that they have its writes.
 pub(super) async fn assert_kept(cluster: &Cluster, acknowledged: AcknowledgedWrites) {
     for (vault, written) in acknowledged {
         let holders = eventually("three nodes have the vault", || async {
@@ -94,7 +96,7 @@ pub(super) async fn assert_kept(cluster: &Cluster, acknowledged: AcknowledgedWri
     }
 }
 
-/// A client that knows the first trust bundle and nothing of what came later.
+/// A verifying client that starts from the initial trust bundle.
 async fn verifier(cluster: &Cluster, bundle: &std::path::Path) -> Client {
     let (trust, directory) = (TrustSource::File(bundle.to_owned()), cluster.directory("verifier"));
     Client::connect(verifying(cluster.addresses(), trust, &directory)).await.unwrap()
@@ -103,7 +105,7 @@ async fn verifier(cluster: &Cluster, bundle: &std::path::Path) -> Client {
 async fn assert_verified(client: &Client, vault: VaultRef) {
     let keys = [StateKey::entity("kept")];
     let answer = client.verified_get(vault, &keys, VerifiedOptions::default()).await;
-    answer.unwrap_or_else(|error| panic!("what was written first is proved: {error}"));
+    answer.unwrap_or_else(|error| panic!("failed to verify the first write: {error}"));
 }
 
 async fn replace_founders(cluster: &mut Cluster) {
@@ -122,7 +124,7 @@ async fn replace_founders(cluster: &mut Cluster) {
     wait_three_voters(&client, &["1", "2"]).await;
 }
 
-/// Holds the copies to a node, and waits until operators see how far one is.
+/// Pauses snapshot transfers to a node, and waits until `shard list` shows the progress of one.
 async fn hold_copies(tool: &Tool, points: &Points, name: &str) {
     points.set("snapshot::fetch_chunk=pause\n").await;
     placed("a copy is shown", || async {
@@ -135,7 +137,7 @@ async fn hold_copies(tool: &Tool, points: &Points, name: &str) {
     .await;
 }
 
-/// A node that is lost for good while it gets its first replicas can be removed, although no other one can take them.
+/// A node that is lost while it receives its first replicas can be removed, although no other node can take them.
 async fn lose_a_newcomer(cluster: &mut Cluster, client: &Client, lost: (&str, &str)) {
     let (tool, points) = (Tool::of(cluster), Points::new());
     cluster.add("9", &[SPEED, lost, points.setting()]).await;
@@ -150,8 +152,8 @@ async fn lose_a_newcomer(cluster: &mut Cluster, client: &Client, lost: (&str, &s
     .await;
 }
 
-/// Loses the third node for good in the middle of a hand-over: the vault has left its shard, and the other one has not
-/// adopted it. A node that can take the replicas is there by then.
+/// Kills the third node permanently during a vault move, after the source shard has released the vault and before the
+/// target has adopted it. A replacement node has joined by then.
 async fn lose_a_node_of_a_hand_over(
     cluster: &mut Cluster,
     client: &Client,
@@ -162,7 +164,7 @@ async fn lose_a_node_of_a_hand_over(
     let [_, target] = siblings(client, vault).await;
     let vaults = [vault];
     let losing = async {
-        eventually("the hand-over is decided", || async {
+        eventually("the move is decided", || async {
             let found = client.shard_vaults(target).await.map_err(|error| error.to_string())?;
             if found == vaults { Ok(()) } else { Err(format!("{found:?}")) }
         })
@@ -175,7 +177,7 @@ async fn lose_a_node_of_a_hand_over(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fourth_node_gets_its_share_and_all_founders_leave() {
+async fn new_nodes_get_replicas_and_replace_all_initial_members() {
     let mut cluster = Cluster::start_with(3, &[SPEED]).await;
     let client = cluster.client().await;
     let vaults = cluster.vaults("growing", 4).await;
@@ -209,14 +211,14 @@ async fn a_fourth_node_gets_its_share_and_all_founders_leave() {
     cluster.servers.remove(0);
     let acknowledged = load.finish().await;
 
-    // In the end nobody is left who could sign the first trust bundle.
+    // Afterwards, none of the signers in the initial trust bundle is left.
     replace_founders(&mut cluster).await;
     assert_kept(&cluster, acknowledged).await;
     assert_verified(&verifier(&cluster, &first_bundle).await, vaults[0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn surplus_nodes_leave_and_come_back_with_their_old_directories() {
+async fn decommissioned_nodes_rejoin_with_old_data_directories() {
     let mut cluster = Cluster::start_with(3, &[SPEED, ("LEDGER_SHARDS", "4")]).await;
     let client = cluster.client().await;
     let vaults = cluster.vaults("scaled", 2).await;
@@ -247,7 +249,7 @@ async fn surplus_nodes_leave_and_come_back_with_their_old_directories() {
         server.resume().unwrap();
         server.wait_ready(READY_TIME_MAX).await.unwrap();
     }
-    // More replicas come at once. For the sake of evenness alone, shards that have just changed would rest first.
+    // Raising the factor adds replicas immediately, whereas rebalancing would wait for the shards' cooldown.
     change_factor(&tool, &client).await;
     let after = placed("they have replicas again", both_are_used).await;
     assert!(after[3..].iter().all(|node| node.node_id > 5), "they are new nodes: {after:?}");
@@ -256,7 +258,7 @@ async fn surplus_nodes_leave_and_come_back_with_their_old_directories() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_are_ended_together_stay_until_no_shard_needs_them() {
+async fn shutdown_of_several_nodes_waits_until_shards_keep_quorum() {
     let lost = ("LEDGER_NODE_LOST_S", "150");
     let settings = [SPEED, lost, ("LEDGER_SHARDS", "4"), ("LEDGER_STOP_WAIT_S", "600")];
     let mut cluster = Cluster::start_with(3, &settings).await;
@@ -266,8 +268,8 @@ async fn nodes_that_are_ended_together_stay_until_no_shard_needs_them() {
     let client = cluster.client().await;
     let vaults = cluster.vaults("ended", 4).await;
     let tool = Tool::of(&cluster);
-    // So each shard has two of its three replicas on the last two nodes.
-    placed("the newcomers may get them", || async { tool.try_json("node drain 1 2 --wait") }).await;
+    // Put two of the three replicas of each shard on the last two nodes.
+    placed("the new nodes can take the replicas", || async { tool.try_json("node drain 1 2 --wait") }).await;
     wait_three_voters(&client, &["1", "2"]).await;
     tool.json("node drain 1 2 --off");
 
@@ -287,7 +289,7 @@ async fn nodes_that_are_ended_together_stay_until_no_shard_needs_them() {
     };
     assert!(shards.iter().all(|shard| staying(shard) >= 2), "{shards:?}");
 
-    // If all are ended, nobody has to stay.
+    // If all nodes are stopping, none of them waits.
     for server in &cluster.servers[..3] {
         server.terminate().unwrap();
     }
@@ -297,7 +299,7 @@ async fn nodes_that_are_ended_together_stay_until_no_shard_needs_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_replicas_of_a_dead_node_are_replaced() {
+async fn lost_node_replicas_are_replaced() {
     let (lost, points) = (("LEDGER_NODE_LOST_S", "150"), Points::new());
     let settings = [SPEED, lost, ("LEDGER_SHARDS", "4"), points.setting()];
     let mut cluster = Cluster::start_with(3, &settings).await;
@@ -315,7 +317,7 @@ async fn the_replicas_of_a_dead_node_are_replaced() {
     let mut acknowledged = load.finish().await;
     assert_kept(&cluster, acknowledged.clone()).await;
 
-    // It comes back as an empty member.
+    // The node returns as a member without replicas.
     cluster.resume(2).await;
     placed("its old copies are destroyed", || async {
         let nodes = nodes(&client).await?;
@@ -323,13 +325,13 @@ async fn the_replicas_of_a_dead_node_are_replaced() {
         if back.replicas_leaving == 0 { Ok(()) } else { Err(format!("{back:?}")) }
     })
     .await;
-    // What the old shard had released there stays for another ten minutes.
+    // The data that the source shard released on that node is retained for another ten minutes.
     acknowledged.remove(&vaults[0]);
     assert_kept(&cluster, acknowledged).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_done_is_refused_with_what_is_in_the_way() {
+async fn impossible_cluster_changes_are_rejected_with_reason() {
     let cluster = Cluster::start_with(3, &[SPEED]).await;
     let tool = Tool::of(&cluster);
     let refusals = [
@@ -355,7 +357,7 @@ async fn what_cannot_be_done_is_refused_with_what_is_in_the_way() {
     assert_eq!(made, [9, 10]);
     let shards = placed("shards are listed", || async { tool.try_json("shard list") }).await;
     assert_eq!(shards.as_array().map(Vec::len), Some(11));
-    // With one replica each, two of three nodes can go.
+    // With a replication factor of one, two of the three nodes can be drained.
     tool.json("cluster set replication-factor 1");
     let plan = tool.json("node drain 1 2 --dry-run");
     assert!(plan["complete"].as_bool().unwrap(), "{plan}");

@@ -1,4 +1,4 @@
-//! Vaults that move between shards on the same nodes: under load, with kills, and with a driver that ends at each step.
+//! Vault moves between shards on the same nodes: under load, with node kills, and with a driver crash at each step.
 
 use ledger_client::{ClientError, Reason};
 use ledger_types::ShardId;
@@ -11,14 +11,14 @@ use super::load::{Announcements, Load, assert_held};
 use super::points::Points;
 use super::returning::wait_destroyed;
 
-/// Hand-overs between two kills.
+/// Number of moves between two kills.
 const MOVES: usize = 15;
-/// The longest expected pause at which to begin here, in milliseconds: test machines are slow.
+/// Maximum estimated write pause that a move may have, in milliseconds. It is generous because test machines are slow.
 pub(super) const PAUSE_MAX_MS: u32 = 10_000;
-/// The steps at which a driver can end.
+/// The steps after which the move driver can be made to crash.
 const STEPS: [&str; 5] = ["begun", "released", "confirmed", "decided", "adopted"];
 
-/// The shard of a vault, and an empty one on the same nodes.
+/// Returns a vault's shard and a new, empty shard on the same nodes.
 pub(super) async fn siblings(client: &Client, vault: VaultRef) -> [ShardId; 2] {
     for number in 1..=8 {
         let shard = ShardId(number);
@@ -29,7 +29,7 @@ pub(super) async fn siblings(client: &Client, vault: VaultRef) -> [ShardId; 2] {
     panic!("no shard has vault {vault}");
 }
 
-/// Moves vaults until they are there, and returns how long the last attempt took.
+/// Retries a move until it succeeds. Returns the duration of the last attempt in milliseconds.
 pub(super) async fn move_to(client: &Client, vaults: &[VaultRef], shard: ShardId) -> u64 {
     let moved = eventually("the vaults move", async || {
         let moved = client.move_vaults(vaults, shard, (false, Some(PAUSE_MAX_MS))).await;
@@ -39,7 +39,7 @@ pub(super) async fn move_to(client: &Client, vaults: &[VaultRef], shard: ShardId
     moved.await
 }
 
-/// Counts in sequence mode, where a lost or repeated transaction would leave a gap or another number.
+/// Increments a counter with sequence numbers, which expose any lost or duplicated transaction.
 async fn count(node: Node, vault: VaultRef, mut stop: mpsc::Receiver<()>) -> u64 {
     let mut sequence = 0;
     while stop.try_recv() == Err(mpsc::error::TryRecvError::Empty) {
@@ -53,7 +53,7 @@ async fn count(node: Node, vault: VaultRef, mut stop: mpsc::Receiver<()>) -> u64
             Some(v1::write_response::Result::Success(done)) => {
                 assert_eq!(done.assigned_sequence, sequence);
             }
-            // An attempt whose answer was lost.
+            // An earlier attempt committed, but its response was lost.
             Some(v1::write_response::Result::Error(error))
                 if error.code() == v1::WriteErrorCode::AlreadyCommitted => {}
             other => panic!("write {sequence}: {other:?}"),
@@ -71,7 +71,7 @@ pub(super) fn audit(tool: &Tool, vault: VaultRef) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn vaults_move_under_load_and_kills_without_a_trace() {
+async fn vault_move_under_load_and_kills_loses_nothing() {
     let mut cluster = Cluster::start_with(3, &[("LEDGER_SHARDS", "1")]).await;
     let vaults = cluster.vaults("moving", 2).await;
     let client = cluster.client().await;
@@ -86,14 +86,14 @@ async fn vaults_move_under_load_and_kills_without_a_trace() {
         }
         load.wait_more(5).await;
         cluster.servers[victim].kill();
-        // Nobody confirms for a node that is down, so the vaults stay and are written to.
+        // A node that is down cannot confirm a move, so the vaults stay on their shard and remain writable.
         load.wait_more(5).await;
         cluster.resume(victim).await;
     }
     let acknowledged = load.finish().await;
     durations.sort_unstable();
     let (middle, longest) = (durations[durations.len() / 2], durations[durations.len() - 1]);
-    eprintln!("{} hand-overs, ms: median {middle}, longest {longest}", durations.len());
+    eprintln!("{} vault moves, ms: median {middle}, longest {longest}", durations.len());
     let tips = cluster.level(&vaults).await;
     assert_held(&cluster.replicas(), &acknowledged).await;
     announced.assert_each_once(tips[&vaults[0]].height).await;
@@ -102,7 +102,7 @@ async fn vaults_move_under_load_and_kills_without_a_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hand_over_goes_on_from_every_step_or_leaves_the_vault() {
+async fn vault_move_resumes_or_aborts_at_every_step() {
     let points = Points::new();
     let settings = [("LEDGER_SHARDS", "1"), points.setting()];
     let cluster = Cluster::start_with(3, &settings).await;
@@ -112,17 +112,17 @@ async fn a_hand_over_goes_on_from_every_step_or_leaves_the_vault() {
     let (stop, stopped) = mpsc::channel(1);
     let counting = tokio::spawn(count(cluster.node(0), vault, stopped));
     for (number, step) in STEPS.into_iter().enumerate() {
-        // The task panics once on whichever node drives, and starts again from the record.
+        // The driver task panics once, on whichever node runs it, and resumes from the record in `_system`.
         points.set(&format!("handover::{step}=1*panic(a test ends the driver here)")).await;
         move_to(&client, &[vault], shards[(number + 1) % 2]).await;
         points.set("").await;
     }
-    // The target's leader says that it has adopted the vault, and has not. Then the vault would have no owner.
+    // The target's leader falsely claims to have adopted the vault. Trusting it would leave the vault without an owner.
     points.set("handover::adopted_by_nobody=1*return").await;
     move_to(&client, &[vault], shards[(STEPS.len() + 1) % 2]).await;
     cluster.node(0).put_in_time(vault, "after", b"the lie").await;
     move_to(&client, &[vault], shards[STEPS.len() % 2]).await;
-    // The same for a vault's first block.
+    // The same for a false claim to have written a vault's genesis block.
     points.set("vaults::made_by_nobody=1*return").await;
     let made = cluster.vaults("made", 1).await[0];
     cluster.node(0).put_in_time(made, "key", b"1").await;
@@ -132,7 +132,7 @@ async fn a_hand_over_goes_on_from_every_step_or_leaves_the_vault() {
     let refused = client.move_vaults(&[vault], there, (false, Some(PAUSE_MAX_MS))).await.unwrap();
     let obstacle = refused.obstacle.clone().expect("no node confirms");
     assert!(refused.shard == here && obstacle.contains("did not confirm"), "{obstacle}");
-    // Here the vault is released already, and the directory gives it back.
+    // Here the vault is already released, and `_system` returns it to the source shard.
     points.set("handover::confirm_released=return").await;
     let kept = client.move_vaults(&[vault], there, (false, Some(PAUSE_MAX_MS))).await.unwrap();
     assert_eq!((kept.shard, kept.owner_epoch), (here, refused.owner_epoch + 2));
@@ -155,11 +155,11 @@ async fn a_hand_over_goes_on_from_every_step_or_leaves_the_vault() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shard_is_split_and_removed_while_clients_write() {
+async fn shard_split_and_merge_under_load() {
     let cluster = Cluster::start_with(3, &[SPEED, ("LEDGER_SHARDS", "1")]).await;
     let vaults = cluster.vaults("split", 6).await;
     let client = cluster.client().await;
-    // A split by number of vaults would take both.
+    // A split by vault count instead of by write rate would move both of these.
     let busy = [vaults[1], vaults[3]];
     let mut load = Load::start(&client, &busy, 4);
     let tool = Tool::of(&cluster);

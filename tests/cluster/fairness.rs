@@ -1,4 +1,5 @@
-//! A client cannot harm others by requesting as much as possible, by claiming to be a node, or by using their names.
+//! Isolation between clients. One client cannot harm others by hoarding resources, posing as a node, or using their
+//! IDs.
 
 use ledger::transport::forwarding_proof::MemberPass;
 use ledger_client::{ClientConfig, ClientGuard};
@@ -27,10 +28,10 @@ use super::attacks::attacker::forged_pass;
 use super::harness::*;
 use super::unknown_peers::member_pass;
 
-/// By default, one client may use one in this many of a node's slots.
+/// By default, one client may use `1 / SHARE` of a node's slots.
 const SHARE: usize = 4;
 
-/// Asserts that a refusal names a limit per client or namespace, and that it may be retried.
+/// Asserts that a rejection names a per-client or per-namespace limit and is retryable.
 pub(super) fn assert_limited(status: &Status, reason: &str, limit: &str, max: usize) {
     assert_why(status, Code::ResourceExhausted, reason);
     let facts = facts_of(status);
@@ -39,7 +40,7 @@ pub(super) fn assert_limited(status: &Status, reason: &str, limit: &str, max: us
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_client_has_a_part_of_the_watches_and_streams_and_not_all() {
+async fn watches_and_streams_are_limited_per_client() {
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("watched", 1).await[0];
     let node = cluster.node(0);
@@ -73,7 +74,7 @@ async fn one_client_has_a_part_of_the_watches_and_streams_and_not_all() {
     // A closed watch can be replaced.
     drop(watches.pop());
     let open = async || node.reads().watch_blocks(blocks).await.map_err(|status| why(&status));
-    eventually("there is room again", open).await;
+    eventually("the closed watch frees its slot", open).await;
 }
 
 async fn reflection(
@@ -93,7 +94,7 @@ fn posing<T>(message: T, pass: &str) -> Request<T> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_says_it_is_a_node_is_counted_like_any_other() {
+async fn client_posing_as_node_is_rate_limited() {
     if !may_be_open() {
         return;
     }
@@ -112,15 +113,15 @@ async fn a_client_that_says_it_is_a_node_is_counted_like_any_other() {
                 break;
             }
         }
-        let refused = refused.expect("it is counted");
+        let refused = refused.expect("the client is rate-limited");
         assert_limited(&refused, "RATE_LIMITED", "namespace_operations_per_second", 50);
     }
 }
 
-/// Questions under way, and how they end.
+/// Cosign requests in progress.
 type Questions = JoinSet<Result<Response<internal::CosignResponse>, Status>>;
 
-/// Asks a node for signatures on the logs of this many vaults that do not exist, all at once.
+/// Concurrently requests cosignatures for `questions` vaults that do not exist.
 pub(super) async fn ask_about_nothing(
     node: &Node,
     pass: &MemberPass,
@@ -148,19 +149,19 @@ pub(super) async fn ask_about_nothing(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_kept_of_vaults_that_do_not_exist() {
+async fn cosign_requests_for_missing_vaults_leave_no_state() {
     let cluster = Cluster::start(1).await;
     let watched = async || cluster.metric(0, "ledger_vaults_watched").await;
     let before = watched().await;
     let pass = member_pass(&cluster, &cluster.servers[0].address()).await;
     let mut asking = ask_about_nothing(&cluster.node(0), &pass, 500).await.unwrap();
     while let Some(answer) = asking.join_next().await {
-        // However it is refused, the request leaves no state behind.
+        // Whichever way it is rejected, the request leaves no state behind.
         if let Ok(answer) = answer.unwrap() {
             assert!(matches!(answer.into_inner().answer, Some(Answer::Refusal(_))));
         }
     }
-    until("nobody waits for any of them", watched, |now| *now <= before).await;
+    until("no waiter is left for the missing vaults", watched, |now| *now <= before).await;
 }
 
 /// A writer with sequence numbers, with or without a secret.
@@ -205,7 +206,7 @@ impl Writer<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_else_can_use_up_or_answer_for_the_sequence_of_a_client() {
+async fn client_secret_protects_sequence_from_other_clients() {
     let cluster = Cluster::start_with(3, &[("LEDGER_SHARDS", "1")]).await;
     let vault = cluster.vaults("shared", 1).await[0];
     let id = guarded_client("engine-1", b"of the engine alone");
@@ -227,16 +228,16 @@ async fn nobody_else_can_use_up_or_answer_for_the_sequence_of_a_client() {
                 Streamed::Answer(answer) => panic!("{answer:?}"),
             }
         }
-        // Its sequence is intact.
+        // The owner's sequence is intact.
         let Streamed::Answer(answer) = owner.stream(node, sequence + 1).await else {
-            panic!("the owner is refused")
+            panic!("the owner was rejected")
         };
         assert!(matches!(answer.result, Some(Written::Success(_))), "{answer:?}");
         assert_eq!(owner.import(node, sequence + 2).await.unwrap(), sequence + 2);
     }
     assert_eq!(cluster.node(0).read(vault, "evil").await.unwrap(), None);
 
-    // A client that sends no secret works as before, even under the bare name.
+    // A client without a secret is unaffected, even if it uses the same base name.
     let published = Writer { vault, id: "engine-1", secret: None };
     published.write(&cluster.node(0), 1).await.unwrap();
     owner.write(&cluster.node(0), 10).await.unwrap();
@@ -265,7 +266,7 @@ async fn the_rust_client_guards_its_name_by_default(cluster: &Cluster, vault: Va
 /// Size of each value in this test: a quarter of what a client accepts by default.
 const VALUE_BYTES: usize = 1 << 20;
 
-/// The request of a client that accepts larger answers than the default.
+/// A request from a client that accepts larger responses than the default.
 pub(super) fn taking<T>(message: T, bytes: usize) -> Request<T> {
     let mut request = Request::new(message);
     let bytes = AsciiMetadataValue::from(bytes);
@@ -274,7 +275,7 @@ pub(super) fn taking<T>(message: T, bytes: usize) -> Request<T> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_says_nothing_gets_no_answer_that_it_cannot_take() {
+async fn responses_fit_default_client_size_limit() {
     const VALUES: usize = 7;
     let cluster = Cluster::start_with(3, &[("LEDGER_SHARDS", "1")]).await;
     let vault = cluster.vaults("large", 1).await[0];
@@ -306,7 +307,7 @@ async fn a_client_that_says_nothing_gets_no_answer_that_it_cannot_take() {
         // A block also contains each transaction as it was hashed, so it has each value twice.
         assert_eq!(reads.get_block_range(range).await.unwrap().into_inner().blocks.len(), 1);
 
-        // An answer that cannot be split is refused, with a hint how to get it.
+        // A response that cannot be split is rejected, with a hint on how to raise the limit.
         let keys: Vec<_> = (0..VALUES).map(|number| format!("large/{number}")).collect();
         let consistency = v1::ReadConsistency::Linearizable.into();
         let batch = v1::BatchReadRequest { keys, consistency, ..about(vault) };
@@ -319,7 +320,7 @@ async fn a_client_that_says_nothing_gets_no_answer_that_it_cannot_take() {
             let facts = facts_of(&status);
             assert_eq!(facts["limit"], "x-ledger-answer-bytes-max");
             assert_eq!(facts["max"], ANSWER_BYTES_DEFAULT.to_string());
-            assert!(status.get_details_retry_info().is_none(), "asking again is no help");
+            assert!(status.get_details_retry_info().is_none(), "the error must not be retryable");
         }
         let mut reads = reads.max_decoding_message_size(ANSWER_BYTES_MAX);
         let all = reads.batch_read(taking(batch, 8 * VALUE_BYTES)).await.unwrap().into_inner();
@@ -335,7 +336,7 @@ mod held {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_stream_on_which_nothing_comes_gives_its_place_back() {
+    async fn idle_stream_is_closed() {
         let points = Points::new();
         let cluster = Cluster::start_with(1, &[points.setting()]).await;
         let vault = cluster.vaults("streams", 1).await[0];
@@ -355,9 +356,9 @@ mod held {
         assert_refused(importing.message().await, Code::ResourceExhausted, "IDLE_STREAM");
         let (_asks, outgoing) = mpsc::channel(1);
         let mut silent = reflection(&node, ReceiverStream::new(outgoing)).await.unwrap();
-        assert_eq!(silent.message().await.unwrap(), None, "reflection has no errors of ours");
+        assert_eq!(silent.message().await.unwrap(), None, "an idle reflection stream ends without an error");
 
-        // A stream in use has no time limit.
+        // An active stream has no timeout.
         let (requests, outgoing) = mpsc::channel(1);
         let busy = node.ledger().write_stream(ReceiverStream::new(outgoing)).await.unwrap();
         let mut busy = busy.into_inner();
@@ -373,7 +374,7 @@ mod held {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_namespace_that_digs_in_the_past_waits_behind_itself() {
+    async fn historical_reads_are_limited_per_namespace() {
         /// Duration of each read, set by a fail point.
         const WORK: Duration = Duration::from_millis(1200);
         let points = Points::new();
@@ -399,9 +400,9 @@ mod held {
         for _ in 0..4 * at_once {
             reading.spawn(past(busy));
         }
-        // The first of them are running once another has to wait.
+        // Another namespace's read must not queue behind them.
         let begun = Instant::now();
-        past(calm).await.expect("it does not wait for them");
+        past(calm).await.expect("the other namespace is not blocked");
         assert!(begun.elapsed() < 2 * WORK, "{:?}", begun.elapsed());
         let (mut read, mut refused) = (0, Vec::new());
         while let Some(answer) = reading.join_next().await {
@@ -415,7 +416,7 @@ mod held {
         refused.iter().for_each(|status| assert_limited(status, "OVERLOADED", limit, at_once));
         let counted = cluster.metric(0, "ledger_rate_limited_total").await;
         assert!(counted >= refused.len() as f64, "{counted} of {}", refused.len());
-        // Its requests are charged for the time that they took, those of others are not.
+        // The busy namespace is charged for the time that its reads took; the other one is not.
         points.set("").await;
         let rate = node.info().await.namespace_operations_per_second as usize;
         let owing = past(busy).await.unwrap_err();

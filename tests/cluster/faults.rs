@@ -1,4 +1,4 @@
-//! Crashes: acknowledged writes survive, and replicas stay equal.
+//! Acknowledged writes survive crashes, and replicas stay identical.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +56,7 @@ async fn checkpoint(
 /// A client's last sequence number, as the vault's leader returns it.
 async fn sequence(cluster: &Cluster, ask: usize, vault: VaultRef, client: &str) -> u64 {
     let request = v1::GetClientStateRequest { client_id: client_id(client), ..about(vault) };
-    let answer = eventually("the vault's leader answers", || async {
+    let answer = eventually("the vault's leader responds", || async {
         cluster.node(ask).reads().get_client_state(request.clone()).await
     });
     answer.await.into_inner().last_committed_sequence
@@ -76,7 +76,7 @@ async fn assert_leaders_agree(
         for (&vault, &tip) in tips {
             let ask = (victim + 1) % cluster.servers.len();
             let (text, cosigners) = checkpoint(cluster, ask, vault, tip).await;
-            assert!(!cosigners.is_empty(), "nobody cosigned {text}");
+            assert!(!cosigners.is_empty(), "no node cosigned {text}");
             signers.entry(vault).or_default().extend(cosigners);
             let counted = sequence(cluster, ask, vault, client_id).await;
             assert!(counted > 0, "vault {vault} has forgotten its client");
@@ -91,7 +91,7 @@ async fn assert_leaders_agree(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn killing_each_node_in_turn_loses_no_acknowledged_write() {
+async fn rolling_kill_loses_no_acknowledged_write() {
     let mut cluster = Cluster::start_with(3, &[SHORT_TICK]).await;
     let vaults = cluster.vaults("kills", VAULTS).await;
     let client = cluster.client().await;
@@ -113,7 +113,7 @@ async fn killing_each_node_in_turn_loses_no_acknowledged_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_whole_cluster_comes_back_from_a_stop_and_from_a_crash() {
+async fn full_cluster_restart_and_crash_lose_no_acknowledged_write() {
     let mut cluster = Cluster::start_with(3, &[SHORT_TICK]).await;
     let vaults = cluster.vaults("restart", VAULTS).await;
     let client = cluster.client().await;

@@ -23,7 +23,7 @@ const WRITERS: [&str; 9] = [
     "audit --report",
 ];
 
-/// Runs a bash script in which `cli` is the tool. Returns its standard output, or its standard error if it fails.
+/// Runs a bash script in which `cli` is `ledger-cli`. Returns its stdout, or its stderr if it fails.
 fn bash(tool: &Tool, script: &str) -> Result<String, String> {
     let prelude = "set -eo pipefail; umask 022; cli() { \"$0\" \"$@\"; }";
     let output = Command::new("bash")

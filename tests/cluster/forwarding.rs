@@ -1,4 +1,4 @@
-//! What a node forwards with a request: a recorder in front of each other node shows it as it arrives.
+//! Checks the headers and deadlines of forwarded requests, using a recording proxy in front of each peer.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -133,7 +133,7 @@ impl Bench {
 
     /// The request with this ID as it arrived at the node that executed it.
     async fn arrived(&self, name: &str, path: &str) -> ForwardedRequest {
-        eventually("the request is passed on", async || {
+        eventually("the request is forwarded", async || {
             let all = self.arrived.lock().clone();
             let named: Vec<ForwardedRequest> =
                 all.into_iter().filter(|one| one.header(REQUEST_ID) == Some(name)).collect();
@@ -177,7 +177,7 @@ fn assert_within(arrived: &ForwardedRequest, most: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forwarded_request_arrives_with_its_trace_and_no_more_time_than_it_had() {
+async fn forwarded_request_keeps_trace_context_and_deadline() {
     let bench = Bench::start().await;
     let (node, time) = (bench.near(), Duration::from_secs(7));
     let vault = bench.vault().await;
@@ -223,7 +223,7 @@ async fn a_forwarded_request_arrives_with_its_trace_and_no_more_time_than_it_had
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forwarded_stream_arrives_with_its_trace_and_without_an_end_in_time() {
+async fn forwarded_stream_keeps_trace_context_and_has_no_deadline() {
     let bench = Bench::start().await;
     let node = bench.near();
     let vault = bench.vault().await;

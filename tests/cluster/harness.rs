@@ -1,4 +1,4 @@
-//! A cluster for one test, common calls, and the types that most tests name.
+//! The test harness: starts a cluster per test, and provides common requests, assertions and re-exports.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt::Debug;
@@ -36,23 +36,24 @@ pub(crate) use tonic::{Code, Status};
 const LOG_LINES_SHOWN: usize = 8;
 /// Timeout for anything that a test waits for.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Timeout for the exit of a server that must not run.
+/// Timeout for the exit of a server that is expected to fail at startup.
 const END_TIME_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A short tick, where nodes start and end all the time: shards elect their leaders sooner, and a node that starts has
-/// heard from all of them sooner, before which it is not ready.
+/// A short Raft tick for tests that restart nodes often. Elections are faster, and so is startup, because a node is not
+/// ready until it has heard from all its shards.
 pub(crate) const SHORT_TICK: (&str, &str) = ("LEDGER_TICK_MS", "20");
-/// Lets a store that ended be gone soon, where a new one takes its place: otherwise ten seconds pass first.
+/// Shortens the wait before a new store may replace an unresponsive one, which is ten seconds by default.
 pub(crate) const SOON_GONE: (&str, &str) = (SILENCE_VARIABLE, "3");
-/// If it is set, every cluster is closed, and a client without a certificate is its administrator: then nodes have to prove
-/// to each other who they are.
+/// If set, every cluster has authorization enabled, with plaintext clients as administrators. This exercises
+/// authentication between nodes.
 const CLOSED_VARIABLE: &str = "LEDGER_TEST_CLOSED";
 
 fn is_closed_by_harness() -> bool {
     std::env::var_os(CLOSED_VARIABLE).is_some()
 }
 
-/// False if every cluster is closed: then a test cannot run that plays an unknown peer or a node without its key. Prints so.
+/// False, with a skip notice, if the harness enables authorization. Tests that pose as an unknown peer or as a node
+/// without its key cannot run then.
 pub(crate) fn may_be_open() -> bool {
     if is_closed_by_harness() {
         ledger_test_support::skip(
@@ -70,7 +71,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Bootstraps a cluster of this many nodes and waits until all serve.
+    /// Bootstraps a cluster of this many nodes and waits until all are ready.
     pub(crate) async fn start(nodes: usize) -> Cluster {
         Cluster::start_with(nodes, &[]).await
     }
@@ -103,7 +104,7 @@ impl Cluster {
         cluster
     }
 
-    /// Closes the cluster for everybody but clients without a certificate.
+    /// Enables authorization and grants the admin role to plaintext clients.
     pub(crate) async fn close(&self) {
         let client = self.client().await;
         let (identity, role) = ("plaintext".to_owned(), v1::Role::Admin.into());
@@ -117,7 +118,7 @@ impl Cluster {
         path
     }
 
-    /// The configuration of an additional server with its own directory, which asks to join.
+    /// The configuration of an additional server that joins the cluster, with its own directory.
     pub(crate) fn spare(&self, name: &str) -> ServerSpec {
         let root = self.directory(name);
         let mut spec = process::plan(server_program(), &root, 1).unwrap().remove(0);
@@ -163,7 +164,7 @@ impl Cluster {
         vaults
     }
 
-    /// Creates vaults in so many shards, one in each, and returns them by shard.
+    /// Creates vaults until `shards` shards have one, and returns one vault per shard.
     pub(crate) async fn spread_vaults(&self, name: &str, shards: usize) -> BTreeMap<u64, VaultRef> {
         let client = self.client().await;
         let namespace = client.ensure_namespace(name).await.unwrap();
@@ -189,7 +190,7 @@ impl Cluster {
     /// The current value of a node's metric without labels, or with exactly this label text.
     pub(crate) async fn metric(&self, number: usize, name: &str) -> f64 {
         let found = metric(&self.metrics(number).await, name);
-        found.unwrap_or_else(|| panic!("node {number} does not tell {name}"))
+        found.unwrap_or_else(|| panic!("node {number} does not export {name}"))
     }
 
     pub(crate) async fn wait_metric(
@@ -207,7 +208,7 @@ impl Cluster {
         wait_level(&self.replicas(), vaults, WAIT_MAX).await.unwrap()
     }
 
-    /// The running node that leads a shard, once there is one.
+    /// Waits for a shard to have a leader, and returns that node's index.
     pub(crate) async fn leader(&self, shard: u64) -> usize {
         eventually("the shard has a leader", async || {
             for (number, server) in self.servers.iter().enumerate() {
@@ -219,7 +220,7 @@ impl Cluster {
                     }
                 }
             }
-            Err(format!("nobody leads shard {shard}"))
+            Err(format!("shard {shard} has no leader"))
         })
         .await
     }
@@ -235,13 +236,13 @@ impl Cluster {
         }
     }
 
-    /// Restarts a node and waits until it serves.
+    /// Restarts a node and waits until it is ready.
     pub(crate) async fn resume(&mut self, number: usize) {
         self.servers[number].resume().unwrap();
         self.servers[number].wait_ready(READY_TIME_MAX).await.unwrap();
     }
 
-    /// The node that leads a vault's shard, once there is one.
+    /// Waits for a vault's shard to have a leader, and returns that node's index.
     pub(crate) async fn leader_of(&self, vault: VaultRef) -> usize {
         eventually("the vault has a leader", async || {
             let vault = self.node(0).admin().get_vault(naming(vault)).await.unwrap().into_inner();
@@ -251,7 +252,7 @@ impl Cluster {
         .await
     }
 
-    /// The first of these vaults that is led by such a node.
+    /// The first of `vaults` whose leader satisfies `by`.
     pub(crate) async fn find_led(
         &self,
         vaults: &[VaultRef],
@@ -265,7 +266,7 @@ impl Cluster {
         None
     }
 
-    /// Restarts a node so that it reaches others elsewhere: each text is an address, `=`, and what is dialled instead.
+    /// Restarts a node with dial overrides, each of the form `ADDRESS=REPLACEMENT`.
     pub(crate) async fn redirect(&mut self, number: usize, dialled: &[String]) {
         self.servers[number].stop().await.unwrap();
         set_variable(self.servers[number].spec_mut(), DIAL_VARIABLE, Some(&dialled.join(",")));
@@ -292,7 +293,7 @@ impl Cluster {
         self.servers.iter_mut().for_each(Server::kill);
     }
 
-    /// Restarts all nodes together and waits until they serve.
+    /// Restarts all nodes together and waits until they are ready.
     pub(crate) async fn resume_all(&mut self) {
         self.servers.iter_mut().for_each(|server| server.resume().unwrap());
         for server in &mut self.servers {
@@ -300,7 +301,7 @@ impl Cluster {
         }
     }
 
-    /// Starts another node and waits until it serves.
+    /// Starts another node and waits until it is ready.
     pub(crate) async fn add(&mut self, name: &str, environment: &[(&str, &str)]) {
         let mut spec = self.spare(name);
         let pairs = environment.iter().map(|(name, value)| ((*name).into(), (*value).into()));
@@ -311,7 +312,7 @@ impl Cluster {
     }
 }
 
-/// Lets only nodes join that have the same secret.
+/// Configures the shared join secret.
 pub(super) fn set_join_secret(folder: &Path, spec: &mut ServerSpec) {
     let file = folder.join("join-secret");
     std::fs::write(&file, "0123456789abcdef0123456789abcdef").unwrap();
@@ -325,7 +326,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for server in &self.servers {
-                // Few lines of each, so that the actual failure stays visible.
+                // Print only a few lines per node, so that the actual failure stays visible.
                 let tail = server.log_tail();
                 let lines: Vec<&str> = tail.lines().rev().take(LOG_LINES_SHOWN).collect();
                 eprintln!("--- log of node {}", server.spec().name);
@@ -346,7 +347,7 @@ impl Node {
         Node::from(Ipv4Addr::LOCALHOST, address)
     }
 
-    /// A node as a client at another address sees it.
+    /// Connects to a node from the source address `client`.
     pub(crate) fn from(client: Ipv4Addr, address: &str) -> Node {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let endpoint = endpoint.local_address(Some(client.into()));
@@ -395,7 +396,7 @@ impl Node {
         }
     }
 
-    /// Executes all of these in one transaction.
+    /// Commits the operations in one transaction.
     pub(crate) async fn write(
         &self,
         vault: VaultRef,
@@ -417,7 +418,7 @@ impl Node {
                         Code::Unavailable | Code::Unknown | Code::Cancelled
                     );
                     let is_late = begun.elapsed() > WAIT_MAX;
-                    assert!(may_pass && !is_late, "{key} is not written: {status:?}");
+                    assert!(may_pass && !is_late, "failed to write {key}: {status:?}");
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -466,7 +467,7 @@ impl Node {
     }
 }
 
-/// True if exactly these nodes vote in the shard, and neither its members nor its content change.
+/// True if exactly these nodes are the shard's voters, and no membership change or snapshot transfer is in progress.
 pub(crate) fn is_settled(status: &v1::GroupStatus, voters: &BTreeSet<u64>) -> bool {
     let members = status.configuration.clone().unwrap_or_default();
     status.voters.iter().copied().collect::<BTreeSet<u64>>() == *voters
@@ -476,27 +477,27 @@ pub(crate) fn is_settled(status: &v1::GroupStatus, voters: &BTreeSet<u64>) -> bo
         && status.snapshot_phase() == v1::SnapshotPhase::None
 }
 
-/// Changes a setting of a server from its next start on, or removes it.
+/// Sets or removes an environment variable for a server's next start.
 pub(crate) fn set_variable(spec: &mut ServerSpec, name: &str, value: Option<&str>) {
     spec.environment.retain(|(other, _)| other != name);
     spec.environment.extend(value.map(|value| (name.to_owned(), value.to_owned())));
 }
 
-/// Waits until a server that must not run has exited with an error, and returns its log.
+/// Waits for a server to exit with an error, and returns the tail of its log.
 pub(crate) async fn refusal_of(server: &mut Server) -> String {
     let status = server.wait_exit(END_TIME_MAX).await.unwrap();
-    assert!(!status.success(), "it ended well: {}", server.log_tail());
+    assert!(!status.success(), "the server exited successfully: {}", server.log_tail());
     server.log_tail()
 }
 
-/// Waits until a server has logged these words exactly so many times.
+/// Waits until a server has logged `words` exactly `times` times.
 pub(crate) async fn wait_logged(server: &Server, words: &str, times: usize) {
     let count =
         async || std::fs::read_to_string(&server.spec().log_file).unwrap().matches(words).count();
-    until(&format!("it logs {words:?}"), count, |count| *count == times).await;
+    until(&format!("the server logs {words:?}"), count, |count| *count == times).await;
 }
 
-/// The time of the wall clock since 1970.
+/// The current Unix time in seconds.
 pub(crate) fn now_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
@@ -517,14 +518,14 @@ pub(crate) trait VaultRequest: Default {
     fn name(&mut self, ids: (Option<v1::NamespaceId>, Option<v1::VaultId>));
 }
 
-/// A request about this vault, in which nothing else is set.
+/// A request that names this vault and has defaults in all other fields.
 pub(crate) fn about<T: VaultRequest>(vault: VaultRef) -> T {
     let mut request = T::default();
     request.name(wire(vault));
     request
 }
 
-/// The same for a call that takes nothing else.
+/// Like `about`, wrapped in a `Request`.
 pub(crate) fn naming<T: VaultRequest>(vault: VaultRef) -> Request<T> {
     Request::new(about(vault))
 }
@@ -548,7 +549,7 @@ vault_requests! {
     VerifiedListRequest VerifiedReadRequest WatchBlocksRequest WatchChangesRequest WriteRequest
 }
 
-/// Entities to be read with proof.
+/// Keys for a verified read of these entities.
 pub(crate) fn entity_keys<'a>(keys: impl IntoIterator<Item = &'a str>) -> Vec<v1::VerifiedKey> {
     let entity = |key: &str| Some(v1::verified_key::Key::Entity(key.to_owned()));
     keys.into_iter().map(|key| v1::VerifiedKey { key: entity(key) }).collect()
@@ -569,7 +570,7 @@ pub(crate) fn set_if(
     v1::Operation { op: Some(v1::operation::Op::SetEntity(set)) }
 }
 
-/// An operation that sets an entity which expires, in seconds since 1970.
+/// An operation that sets an entity with an expiry time, in Unix seconds.
 pub(crate) fn set_until(key: &str, expires_at: u64) -> v1::Operation {
     let (key, value) = (key.to_owned(), b"1".to_vec());
     let set = v1::SetEntity { key, value, expires_at: Some(expires_at), condition: None };
@@ -600,7 +601,7 @@ pub(crate) fn write_request(vault: VaultRef, operations: Vec<v1::Operation>) -> 
     }
 }
 
-/// A write with a sequence number, as this client's.
+/// A write from `client` with a sequence number.
 pub(crate) fn counted_write(
     vault: VaultRef,
     client: &str,
@@ -634,7 +635,7 @@ pub(crate) fn import_of(
         .map(|part| v1::ImportBulkRequest { message: Some(part) })
 }
 
-/// Reads the answers of an import to their end, and returns the last chunk that is durable.
+/// Reads all responses of an import, and returns the number of the last durable chunk.
 pub(crate) async fn durable_chunk(
     answers: Response<Streaming<v1::ImportBulkResponse>>,
 ) -> Result<u64, Status> {
@@ -654,7 +655,7 @@ pub(crate) fn why(status: &Status) -> (Code, String) {
 
 #[track_caller]
 pub(crate) fn assert_refused<T>(answer: Result<T, Status>, code: Code, reason: &str) -> Status {
-    let Err(status) = answer else { panic!("it is answered, not refused as {reason}") };
+    let Err(status) = answer else { panic!("expected rejection {reason}, but the request succeeded") };
     assert_why(&status, code, reason);
     status
 }
@@ -664,7 +665,7 @@ pub(crate) fn assert_why(status: &Status, code: Code, reason: &str) {
     assert_eq!(why(status), (code, reason.to_owned()), "{status:?}");
 }
 
-/// Asserts that a height is refused, and returns the oldest and the newest one that can be read.
+/// Asserts that a height is unavailable, and returns the oldest and newest readable heights.
 #[track_caller]
 pub(crate) fn assert_unavailable<T>(answer: Result<T, Status>) -> (u64, u64) {
     let status = assert_refused(answer, Code::FailedPrecondition, "HEIGHT_UNAVAILABLE");
@@ -672,7 +673,7 @@ pub(crate) fn assert_unavailable<T>(answer: Result<T, Status>) -> (u64, u64) {
     (facts["floor"].parse().unwrap(), facts["tip"].parse().unwrap())
 }
 
-/// Asserts that a request is refused for this field.
+/// Asserts that a request is rejected as invalid because of this field.
 #[track_caller]
 pub(crate) fn assert_field<T>(answer: Result<T, Status>, field: &str) {
     let status = assert_refused(answer, Code::InvalidArgument, "INVALID_ARGUMENT");
@@ -690,7 +691,7 @@ pub(crate) async fn wait_block(replica: &Replica, vault: VaultRef, height: u64) 
     until("the replica has the block", || replica.tip(vault), has_it).await.unwrap();
 }
 
-/// Asks until the answer is right, and returns it; panics with the last one if it never is.
+/// Polls until the result satisfies `is_right`, and returns it. Panics with the last result on timeout.
 pub(crate) async fn until<T: Debug, F: Future<Output = T>>(
     what: &str,
     mut ask: impl FnMut() -> F,
@@ -698,7 +699,7 @@ pub(crate) async fn until<T: Debug, F: Future<Output = T>>(
 ) -> T {
     let is_right = &is_right;
     eventually(what, move || {
-        // Boxed, because this future would have room for it twice.
+        // Boxed, because otherwise the outer future would reserve space for it twice.
         let asked = Box::pin(ask());
         async move {
             match asked.await {
@@ -710,7 +711,7 @@ pub(crate) async fn until<T: Debug, F: Future<Output = T>>(
     .await
 }
 
-/// Retries until it succeeds; panics with the last error if it never does.
+/// Retries until success. Panics with the last error on timeout.
 pub(crate) async fn eventually<T, E, F>(what: &str, mut ask: impl FnMut() -> F) -> T
 where
     E: Debug,
@@ -721,15 +722,15 @@ where
         match ask().await {
             Ok(answer) => return answer,
             Err(error) if begun.elapsed() > WAIT_MAX => {
-                panic!("{what}: not after {:?}: {error:?}", begun.elapsed())
+                panic!("{what}: timed out after {:?}: {error:?}", begun.elapsed())
             }
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-/// Opens the database of a node that does not run. A process that another test is just starting may still have a copy of
-/// the lock, from the moment between its fork and its program.
+/// Opens the database of a stopped node. Retries on the lock, which a process that another test is spawning may hold
+/// between its fork and its exec.
 pub(crate) fn open_store(directory: &Path) -> Store {
     let begun = Instant::now();
     loop {

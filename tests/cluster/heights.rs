@@ -14,7 +14,7 @@ const KEPT: u64 = 16;
 /// heights are dropped.
 const WRITES: u64 = 300;
 
-/// A method's answer at a height: the height that it read, and the entity's value if it returns one.
+/// The result of a read at a height: the height that was read, and the entity's value if the method returns one.
 type HeightAnswer = (u64, Option<Vec<u8>>);
 
 fn value_at(height: u64) -> Vec<u8> {
@@ -37,7 +37,7 @@ struct AskedVault {
 }
 
 impl AskedVault {
-    /// What every method that reads at a height answers, by its name.
+    /// Calls every method that reads at a height, and returns the results by method name.
     async fn at(&self, height: u64) -> [(&'static str, Result<HeightAnswer, Status>); 8] {
         let (vault, at_height, key) = (self.vault, Some(height), || "key".to_owned());
         let (mut reads, mut ledger) = (self.node.reads(), self.node.ledger());
@@ -161,7 +161,7 @@ impl OpenCursors {
     }
 }
 
-/// Log sizes that are not reached yet are refused like heights.
+/// Log sizes beyond the tip are rejected like future heights.
 async fn sizes_beyond_the_log_are_refused(asked: &AskedVault, floor: u64, tip: u64) {
     // The genesis block counts too.
     let size = tip + 1;
@@ -179,7 +179,7 @@ async fn sizes_beyond_the_log_are_refused(asked: &AskedVault, floor: u64, tip: u
     assert!(!asked.receipt(tip, Some(size)).await.unwrap().package.is_empty());
     let reported = refused("a receipt's known size", asked.receipt(tip, Some(size + 1)).await);
     assert_eq!(reported, (floor, tip));
-    assert_eq!(refused("a block to come", asked.receipt(tip + 1, None).await), (floor, tip));
+    assert_eq!(refused("a future block", asked.receipt(tip + 1, None).await), (floor, tip));
     for fresh in [false, true] {
         let checkpoint = |size| {
             let min_size = Some(size);
@@ -193,7 +193,7 @@ async fn sizes_beyond_the_log_are_refused(asked: &AskedVault, floor: u64, tip: u
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn below_its_floor_a_node_refuses_every_read_and_from_there_on_it_answers() {
+async fn historical_reads_succeed_only_between_floor_and_tip() {
     let kept = KEPT.to_string();
     let environment = [("LEDGER_HISTORY_BLOCKS", kept.as_str()), ("LEDGER_SHARDS", "1")];
     let cluster = Cluster::start_with(1, &environment).await;
@@ -233,9 +233,9 @@ async fn below_its_floor_a_node_refuses_every_read_and_from_there_on_it_answers(
             assert_eq!(value, value_at(height), "{method} at {height}");
         }
     }
-    // What started above the floor cannot continue once its height is below it.
+    // A paginated read cannot continue once its height has fallen below the floor.
     for outcome in begun.go_on(&asked).await {
-        assert_eq!(refused("what began before", outcome), (floor, tip));
+        assert_eq!(refused("a cursor below the floor", outcome), (floor, tip));
     }
     sizes_beyond_the_log_are_refused(&asked, floor, tip).await;
 

@@ -1,7 +1,7 @@
-//! Malicious requests to every method of the public API, generated from the descriptors: each gets a typed error or a
-//! valid answer, and the cluster keeps working.
+//! Sends malicious requests, generated from the protobuf descriptors, to every method of the public API.
 //!
-//! Owns the checks of answers, and which methods may be called with existing IDs.
+//! Each must get a typed error or a valid response, and the cluster must keep working. Destructive methods are called
+//! only with IDs that do not exist.
 
 mod cases;
 mod tokens;
@@ -20,11 +20,11 @@ use super::harness::*;
 use super::raw_call::{Conversation, Line, ServerAnswer};
 
 const SEED: u64 = 20_261_122;
-/// Concurrent calls; some wait a moment for a height that never comes.
+/// Concurrent calls. Some block briefly, waiting for a height that is never reached.
 const CALLS_TOGETHER: usize = 24;
-/// Timeout for replicas to become equal afterwards.
+/// Timeout for the replicas to converge afterwards.
 const LEVEL_TIME_MAX: Duration = Duration::from_secs(30);
-/// Used as reason when a write on a stream succeeded.
+/// The pseudo-reason recorded when a write on a stream succeeds.
 const ANSWERED: &str = "ANSWERED";
 /// IDs that do not exist.
 const NOBODY: Names = Names { namespace: 4_711_000, vault: 4_711_000, is_real: false };
@@ -60,12 +60,12 @@ fn path_of(method: &MethodDescriptor) -> String {
     format!("/{}/{}", method.parent_service().full_name(), method.name())
 }
 
-/// The checked part of an answer.
+/// The part of a response that is checked.
 enum Answer {
-    /// The final status, or one error of several: code, reason and text.
+    /// The final status, or one of a stream's errors: code, reason and message.
     Said(Code, String, String),
     Stream,
-    /// No answer, or the call was aborted.
+    /// No response, or the call was aborted.
     Missing(String),
 }
 
@@ -74,8 +74,8 @@ impl Answer {
         match heard {
             Ok(ServerAnswer::Status(status)) => Answer::of_status(&status),
             Ok(ServerAnswer::Stream) => Answer::Stream,
-            Ok(ServerAnswer::Nothing) => Answer::Missing("no answer came".to_owned()),
-            Err(error) => Answer::Missing(format!("the call was broken off: {error}")),
+            Ok(ServerAnswer::Nothing) => Answer::Missing("no response".to_owned()),
+            Err(error) => Answer::Missing(format!("the call was aborted: {error}")),
         }
     }
 
@@ -91,7 +91,7 @@ impl Answer {
     ) -> Vec<Answer> {
         let Conversation { messages, status } = match heard {
             Ok(Some(conversation)) => conversation,
-            Ok(None) => return vec![Answer::Missing("it never ended".to_owned())],
+            Ok(None) => return vec![Answer::Missing("the stream did not end".to_owned())],
             Err(error) => return vec![Answer::of(Err(error))],
         };
         let mut answers = vec![Answer::of_status(&status)];
@@ -106,13 +106,13 @@ impl Answer {
                 Some(Streamed::Answer(_)) => {
                     Answer::Said(Code::Ok, ANSWERED.to_owned(), String::new())
                 }
-                None => Answer::Missing("an answer is empty".to_owned()),
+                None => Answer::Missing("empty response".to_owned()),
             }));
         }
         answers
     }
 
-    /// Code and reason, by which answers are grouped.
+    /// Code and reason, by which responses are grouped.
     fn kind(&self) -> String {
         match self {
             Answer::Said(code, reason, _) => format!("{code:?} {reason}"),
@@ -121,7 +121,7 @@ impl Answer {
         }
     }
 
-    /// What is wrong with the answer, if anything.
+    /// What is wrong with the response, if anything.
     fn complaint(&self, case: &Case) -> Option<String> {
         match self {
             Answer::Missing(why) => Some(why.clone()),
@@ -138,7 +138,7 @@ impl Answer {
     }
 }
 
-/// Sends every case of a method, several at a time and to all nodes in turn, and counts the answers by kind.
+/// Sends every case of a method, concurrently and round-robin across nodes, and counts the responses by kind.
 async fn attack(
     lines: &[Arc<Line>],
     method: &MethodDescriptor,
@@ -191,7 +191,7 @@ fn panics(cluster: &Cluster) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_hostile_request_is_answered_and_ends_nothing() {
+async fn hostile_requests_get_typed_errors_and_crash_no_node() {
     let cluster = Cluster::start(3).await;
     let vault: VaultRef = cluster.vaults("hostile", 1).await[0];
     cluster.node(0).put_in_time(vault, "before", b"1").await;
@@ -214,7 +214,7 @@ async fn every_hostile_request_is_answered_and_ends_nothing() {
     let shown = complaints.iter().take(40).cloned().collect::<Vec<_>>().join("\n");
     assert!(complaints.is_empty(), "{} of {total} answers:\n{shown}", complaints.len());
     assert_eq!(panics(&cluster), [""; 0]);
-    // The requests got far enough: some were executed, and many were refused for their content.
+    // The requests reached the handlers: some were executed, and many were rejected for their content.
     let count = |kind: &str| counts.get(kind).copied().unwrap_or(0);
     assert!(count("Ok ") > 100 && count("InvalidArgument INVALID_ARGUMENT") > 100, "{counts:#?}");
     assert!(count("InvalidArgument MALFORMED_MESSAGE") > 100, "{counts:#?}");
@@ -235,7 +235,7 @@ async fn every_hostile_request_is_answered_and_ends_nothing() {
 }
 
 #[test]
-fn the_same_seed_makes_the_same_requests_and_another_makes_others() {
+fn hostile_cases_are_deterministic_per_seed() {
     let bodies = |seed| {
         let names = Names { namespace: 1, vault: 1, is_real: true };
         let all = methods();
@@ -248,7 +248,7 @@ fn the_same_seed_makes_the_same_requests_and_another_makes_others() {
 }
 
 #[test]
-fn requests_about_nothing_name_nothing_that_exists() {
+fn hostile_cases_for_destructive_methods_name_nothing_real() {
     for method in methods().iter().filter(|method| !is_harmless(method)) {
         for case in Maker::new(NOBODY, SEED).cases(method) {
             // IDs of nodes, shards and namespaces are small numbers. An empty request may refer to the node itself.

@@ -1,4 +1,4 @@
-//! Hot shards: they are shown with their busiest vaults, and split by themselves where that helps.
+//! Hot shards are listed with their busiest vaults, and are split automatically when that spreads the load.
 
 use ledger_types::ShardId;
 
@@ -11,8 +11,8 @@ use super::load::{Load, assert_held};
 const WRITERS: usize = 8;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hot_shard_is_split_by_itself_once_two_vaults_are_busy() {
-    // Rates are measured by the planner's clock, so one write a second is a few here.
+async fn hot_shard_splits_automatically_once_two_vaults_are_busy() {
+    // Rates are measured on the planner's accelerated clock, so this threshold is several writes per real second.
     let splits = ("LEDGER_SPLIT_WRITES_PER_SECOND", "1");
     let cluster = Cluster::start_with(3, &[SPEED, ("LEDGER_SHARDS", "1"), splits]).await;
     let vaults = cluster.vaults("busy", 2).await;

@@ -7,7 +7,7 @@ use super::moving::wait_known;
 async fn serves_what_others_hold(node: &Node, cluster: &Cluster) {
     let vault = cluster.vaults("before", 1).await[0];
     cluster.node(0).put(vault, "elsewhere", b"1").await.unwrap();
-    let read = eventually("the directory arrives", || node.read(vault, "elsewhere")).await;
+    let read = eventually("the metadata reaches the new node", || node.read(vault, "elsewhere")).await;
     assert_eq!(read.as_deref(), Some(&b"1"[..]));
     let height = node.put(vault, "through-it", b"2").await.unwrap();
     for other in cluster.nodes() {
@@ -40,7 +40,7 @@ async fn serves_what_others_hold(node: &Node, cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fourth_node_joins_and_serves() {
+async fn joined_node_serves_without_replicas() {
     let mut cluster = Cluster::start(3).await;
     cluster.add("fourth", &[]).await;
     let node = cluster.node(3);
@@ -51,7 +51,7 @@ async fn a_fourth_node_joins_and_serves() {
     wait_known(&cluster).await;
     serves_what_others_hold(&node, &cluster).await;
 
-    // It restarts as the same node, and no other node needs it meanwhile.
+    // It keeps its identity across a restart, and the cluster works while it is down.
     let vault = cluster.vaults("after", 1).await[0];
     cluster.servers[3].kill();
     cluster.node(0).put(vault, "meanwhile", b"1").await.unwrap();

@@ -33,7 +33,7 @@ async fn paused_leaseholder_serves_no_stale_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn setting_disables_lease_reads() {
+async fn lease_reads_can_be_disabled() {
     let cluster = Cluster::start_with(1, &[("LEDGER_LEASE_READS", "false"), SHORT_TICK]).await;
     let (vault, node) = (cluster.vaults("leases", 1).await[0], cluster.node(0));
     node.put_in_time(vault, "key", b"value").await;

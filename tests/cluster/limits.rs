@@ -1,5 +1,5 @@
-//! Limits per namespace and per node: requests beyond them get an error with a retry time, and other clients are not
-//! affected.
+//! Limits per namespace and per node. Requests over a limit get an error with a retry delay, and other clients are
+//! unaffected.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ async fn spend(node: &Node, vault: VaultRef) {
     .await;
 }
 
-/// Asserts that the error has everything that a client needs.
+/// Asserts that the error names the limit and the namespace, and has a retry delay.
 fn assert_rate_limited(status: &Status, vault: VaultRef) {
     assert_limited(status, "RATE_LIMITED", "namespace_operations_per_second", RATE as usize);
     assert_eq!(facts_of(status)["namespace"], vault.namespace.to_string());
@@ -51,13 +51,13 @@ async fn streamed(node: &Node, vault: VaultRef) -> Streamed {
 }
 
 async fn assert_stream_is_rate_limited(node: &Node, vault: VaultRef) {
-    let Streamed::Refusal(refusal) = streamed(node, vault).await else { panic!("it is written") };
+    let Streamed::Refusal(refusal) = streamed(node, vault).await else { panic!("the write was not rejected") };
     assert_eq!((refusal.code, refusal.reason.as_str()), (8, "RATE_LIMITED"));
     assert_eq!(refusal.metadata["max"], RATE.to_string());
     assert!(refusal.retry_after_ms.is_some_and(|after| after > 0), "{refusal:?}");
 }
 
-/// Asserts that a node counts all kinds of requests for a namespace. Returns how many it has refused since its start.
+/// Asserts that a node rate-limits every kind of request to a namespace. Returns its total count of rejections.
 async fn assert_counts(cluster: &Cluster, number: usize, vault: VaultRef) -> f64 {
     let node = cluster.node(number);
     spend(&node, vault).await;
@@ -77,7 +77,7 @@ async fn verified(node: &Node, vault: VaultRef) -> Result<(), Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namespace_that_asks_too_much_is_reported_when_to_come_again_and_no_other_notices() {
+async fn rate_limit_applies_per_namespace_with_retry_delay() {
     let rate = RATE.to_string();
     let environment =
         [("LEDGER_NAMESPACE_OPERATIONS_PER_SECOND", rate.as_str()), ("LEDGER_SHARDS", "1")];
@@ -100,7 +100,7 @@ async fn a_namespace_that_asks_too_much_is_reported_when_to_come_again_and_no_ot
     // The leader executed all of them and did not count them again.
     let node = cluster.node(leading);
     node.put(busy, "a", b"2").await.unwrap();
-    let Streamed::Answer(_) = streamed(&node, busy).await else { panic!("it is refused") };
+    let Streamed::Answer(_) = streamed(&node, busy).await else { panic!("the write was rejected") };
 
     // It also accepts requests beyond its own limit if another node has counted them.
     let limited = assert_counts(&cluster, leading, busy).await;
@@ -125,7 +125,7 @@ fn begin(vault: VaultRef, client: &str) -> v1::ImportBulkRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_goes_at_the_rate_of_its_namespace_and_is_not_refused() {
+async fn rate_limit_throttles_import_without_rejecting_it() {
     /// Number of chunks, each with as many items as the namespace may write in a second.
     const CHUNKS: u64 = 4;
     let rate = RATE.to_string();
@@ -156,10 +156,10 @@ async fn an_import_goes_at_the_rate_of_its_namespace_and_is_not_refused() {
                 Err(status) => panic!("{status:?}"),
             }
         };
-        // The saved quota covers the first chunk, and the last need not be covered yet. A slow machine takes longer,
-        // but none takes less.
+        // The burst allowance covers the first chunk, and the last one may go into debt. A slow machine takes longer,
+        // so only the lower bound is checked.
         let least = Duration::from_secs(CHUNKS - 2);
-        assert!(taken >= least, "all of it was taken in {taken:?}");
+        assert!(taken >= least, "the import finished in only {taken:?}");
     }
     for number in 0..3 {
         assert_eq!(cluster.metric(number, "ledger_rate_limited_total").await, 0.0);
@@ -176,7 +176,7 @@ async fn open_stream(node: &Node) -> Result<WriteStream, Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_has_so_many_streams_of_data_and_no_more() {
+async fn data_streams_are_limited_per_node() {
     let cluster = Cluster::start_with(1, &[("LEDGER_CLIENT_SHARE_PERCENT", "100")]).await;
     let vault = cluster.vaults("streams", 1).await[0];
     let node = cluster.node(0);
@@ -205,14 +205,14 @@ async fn a_node_has_so_many_streams_of_data_and_no_more() {
         assert!(matches!(answer.result, Some(Streamed::Answer(_))), "{answer:?}");
     }
     streams.pop_first();
-    eventually("there is room again", async || {
+    eventually("the closed stream frees its slot", async || {
         node.ledger().export_bulk(export.clone()).await.map(|_| ()).map_err(|status| why(&status))
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_waits_for_the_log_is_bounded_in_bytes_and_more_is_refused_unharmed() {
+async fn in_flight_write_bytes_are_limited_per_namespace_and_node() {
     use super::points::Points;
 
     const VALUE_BYTES: usize = 1 << 20;
@@ -231,7 +231,7 @@ async fn what_waits_for_the_log_is_bounded_in_bytes_and_more_is_refused_unharmed
     let fitting = max / (VALUES * VALUE_BYTES + 64 * 1024);
     assert!((fitting + 1) * VALUES * VALUE_BYTES > max, "the next one does not fit");
     assert_eq!(info.namespace_in_flight_bytes_max as usize, max / 2);
-    // Half of them are for each of two namespaces, which then reach their limits.
+    // Two namespaces send half each, so that both reach their limits.
     let vault_of = |number: usize| vaults[number * 2 / fitting];
     let large = |number: usize| {
         let vault = vault_of(number);
@@ -240,7 +240,7 @@ async fn what_waits_for_the_log_is_bounded_in_bytes_and_more_is_refused_unharmed
         write_request(vault, sets.collect())
     };
 
-    // Syncs block, so that proposals stay in progress.
+    // Block fsync, so that proposals stay in flight.
     points.set("store::sync=pause\n").await;
     let mut writes = tokio::task::JoinSet::new();
     for number in 0..fitting {
@@ -277,7 +277,7 @@ async fn what_waits_for_the_log_is_bounded_in_bytes_and_more_is_refused_unharmed
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_that_would_be_too_large_is_refused_and_not_cut() {
+async fn oversized_response_is_rejected_not_truncated() {
     const VALUE_BYTES: usize = 1 << 20;
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("large", 1).await[0];
@@ -306,7 +306,7 @@ async fn an_answer_that_would_be_too_large_is_refused_and_not_cut() {
         let status = assert_refused(refused, Code::ResourceExhausted, "ANSWER_TOO_LARGE");
         let facts = facts_of(&status);
         assert_eq!((facts["limit"].as_str(), facts["max"].as_str()), ("page_bytes_max", "8388608"));
-        assert!(status.get_details_retry_info().is_none(), "asking again is no help");
+        assert!(status.get_details_retry_info().is_none(), "the error must not be retryable");
     }
     assert!(verified(&keys[..8]).await.unwrap() > 8 * VALUE_BYTES);
     assert_eq!(read(&keys[..8]).await.unwrap(), 8 * VALUE_BYTES);

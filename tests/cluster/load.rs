@@ -49,7 +49,7 @@ impl Load {
         for ((vault, count), target) in self.counts.iter().zip(targets) {
             while count.load(Ordering::Relaxed) < target {
                 if let Some(ended) = self.writers.try_join_next() {
-                    panic!("a writer ended: {:?}", ended.map(|(vault, _)| vault));
+                    panic!("a writer exited: {:?}", ended.map(|(vault, _)| vault));
                 }
                 let found = count.load(Ordering::Relaxed);
                 assert!(begun.elapsed() < WAIT_MAX, "vault {vault}: {found} of {target} writes");
@@ -73,7 +73,7 @@ impl Load {
     }
 }
 
-/// The blocks that a watch announces, from a vault's first one on.
+/// The blocks that a watch announces, starting at height 1.
 pub(crate) struct Announcements {
     notices: mpsc::Receiver<BlockNotice>,
     _watching: JoinSet<()>,
@@ -89,10 +89,10 @@ impl Announcements {
         Announcements { notices, _watching: watching }
     }
 
-    /// The next one, which must come.
+    /// Waits for the next announcement. Panics on timeout.
     pub(crate) async fn next(&mut self) -> BlockNotice {
         let notice = tokio::time::timeout(WAIT_MAX, self.notices.recv()).await;
-        notice.expect("the watch goes on").expect("the watch lives")
+        notice.expect("the watch timed out").expect("the watch failed")
     }
 
     /// Asserts that each height up to this one is announced once, in order.
@@ -136,7 +136,7 @@ pub(crate) async fn assert_held(replicas: &[Replica], acknowledged: &Acknowledge
                 let found = held.get(key);
                 assert_eq!(found, Some(value), "{replica} lost {key} of vault {vault}");
             }
-            assert_eq!(held.len(), written.len(), "{replica}: vault {vault} has writes of nobody");
+            assert_eq!(held.len(), written.len(), "{replica}: vault {vault} has unacknowledged writes");
         }
     }
 }

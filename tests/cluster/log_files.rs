@@ -1,4 +1,4 @@
-//! Block logs as monitors see them: tiles over HTTP, checked with independent readers of tiles and signed notes.
+//! Block logs served over HTTP as tiles (C2SP tlog-tiles), checked with independent tile and signed-note libraries.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -39,7 +39,7 @@ impl Answer {
     }
 }
 
-/// Sends a request of this method and path, such as `GET /`, with this additional header or none.
+/// Sends a request such as `GET /`, with an optional extra header.
 pub(super) fn ask(address: SocketAddr, what: &str, header: &str) -> Answer {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
@@ -189,7 +189,7 @@ async fn grow(cluster: &Cluster, vault: VaultRef, size: u64) -> u64 {
     height
 }
 
-/// Errors say why. `size` is that of the log.
+/// Asserts that invalid requests get descriptive errors. `size` is the size of the log.
 fn assert_refusals(monitor: &Monitor, size: u64) {
     let partial = size % TILE_WIDTH;
     let beyond = [
@@ -234,7 +234,7 @@ fn assert_refusals(monitor: &Monitor, size: u64) {
 
 /// Two of three nodes serve the vault's log: its leader, and one that asks the leader for signatures.
 #[tokio::test(flavor = "multi_thread")]
-async fn monitors_follow_logs_by_their_tiles() {
+async fn log_tiles_let_monitors_verify_inclusion_and_consistency() {
     if !may_be_open() {
         return;
     }
@@ -285,9 +285,9 @@ async fn monitors_follow_logs_by_their_tiles() {
     }
 }
 
-/// The log of `_system`, which every founder has, and checkpoints that cover no more than the node serves.
+/// A node's checkpoint never covers more than its own tiles, both for a data vault and for `_system`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_checkpoint_is_covered_by_the_tiles_of_the_node_that_shows_it() {
+async fn log_checkpoint_is_covered_by_local_tiles() {
     if !may_be_open() {
         return;
     }

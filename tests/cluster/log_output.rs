@@ -1,4 +1,4 @@
-//! Servers whose log output is blocked or full: they lose lines and nothing else.
+//! A server whose log output is blocked or full drops log lines and keeps serving.
 
 use std::fs::{File, OpenOptions};
 use std::path::PathBuf;
@@ -16,9 +16,9 @@ async fn log_to(cluster: &mut Cluster, output: PathBuf) {
     cluster.resume(LAST).await;
 }
 
-/// Lines are lost, while the node serves, leads and reaches others as usual; then it stops cleanly.
+/// Asserts that the node drops log lines but still serves and takes part in a quorum.
 async fn assert_serves_without_a_log(cluster: &mut Cluster, name: &str) {
-    // The restart of another node makes every part that talks to it log a line.
+    // Restarting a peer makes every component that talks to it log a line.
     cluster.servers[0].kill();
     cluster.resume(0).await;
     cluster.wait_metric(LAST, LOST, |lost| lost > 0.0).await;
@@ -35,7 +35,7 @@ async fn assert_serves_without_a_log(cluster: &mut Cluster, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_takes_no_lines_costs_lines_and_nothing_else() {
+async fn blocked_log_output_drops_lines_and_keeps_serving() {
     let mut cluster = Cluster::start_with(3, &[SHORT_TICK]).await;
     let log_file = cluster.servers[LAST].spec().log_file.clone();
 
@@ -51,7 +51,7 @@ async fn a_log_that_takes_no_lines_costs_lines_and_nothing_else() {
     drop(reader);
     assert_serves_without_a_log(&mut cluster, "ended").await;
 
-    // A pipe without a reader is full after 64 KiB.
+    // A pipe that is never read fills up after 64 KiB.
     let _reader = open();
     let everything = ("LEDGER_LOG".to_owned(), "trace".to_owned());
     cluster.servers[LAST].spec_mut().environment.push(everything);

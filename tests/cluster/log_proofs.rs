@@ -22,7 +22,7 @@ async fn read_at(node: &Node, vault: VaultRef, at_height: u64) -> v1::Historical
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_have_receipts_through_every_node() {
+async fn receipts_verify_through_every_node() {
     let mut cluster = Cluster::start(3).await;
     let vault = cluster.vaults("receipts", 1).await[0];
     let state_dir = cluster.directory("remembers");
@@ -80,7 +80,7 @@ async fn writes_have_receipts_through_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_published_reads_show_every_height_with_its_headers() {
+async fn historical_reads_return_header_chain_at_every_height() {
     let cluster = Cluster::start(3).await;
     let vault = cluster.vaults("heights", 1).await[0];
     let node = cluster.node(0);

@@ -1,4 +1,4 @@
-//! A member that lies about the metadata to a node that has no replica of it.
+//! A Byzantine member that sends forged metadata to a node without a `_system` replica.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,8 +25,8 @@ use super::members::discovery;
 use super::returning::{four_nodes, replace, replica_on, wait_destroyed, wait_placed};
 use super::unknown_peers::probe;
 
-/// Answers one question only: what the metadata says. It is what an honest node says, and one tombstone more, at a revision
-/// after which no other one can come.
+/// A fake peer that serves only the metadata stream. It relays an honest node's metadata, adds a forged tombstone, and
+/// claims the highest possible revision.
 struct Liar {
     honest: String,
     lie: TombstoneEntity,
@@ -44,7 +44,7 @@ impl Liar {
 }
 
 fn silent<T>() -> Result<Response<T>, Status> {
-    Err(Status::unavailable("it says nothing"))
+    Err(Status::unavailable("not served by this fake peer"))
 }
 
 #[tonic::async_trait]
@@ -121,7 +121,7 @@ impl Peer for Liar {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_single_node_can_have_a_replica_destroyed() {
+async fn forged_tombstone_from_one_node_destroys_no_replica() {
     if !may_be_open() {
         return;
     }
@@ -138,7 +138,7 @@ async fn no_single_node_can_have_a_replica_destroyed() {
     let lie =
         TombstoneEntity { shard: kept, replica_id, node: NodeId(4), store_id, removed_at_ns: 1 };
 
-    // One replica is removed while its node is away. When it is back, a liar in place of the first node names both.
+    // Remove one replica while its node is down. On restart, the liar replaces the first node and reports both removed.
     cluster.servers[3].kill();
     replace(&cluster, removed, old, 2).await;
     wait_placed(&cluster, removed, [1, 2, 3]).await;
@@ -148,17 +148,17 @@ async fn no_single_node_can_have_a_replica_destroyed() {
     set_variable(cluster.servers[3].spec_mut(), DIAL_VARIABLE, Some(&dialled));
     cluster.resume(3).await;
 
-    // Tombstones are taken by shard, so the other one was checked before.
+    // Tombstones are processed in shard order, so the forged one has been checked by now.
     wait_destroyed(&cluster, 4).await;
-    assert!(told.load(Ordering::Relaxed) > 0, "the node asked somebody else");
+    assert!(told.load(Ordering::Relaxed) > 0, "the node never queried the liar");
     assert_eq!(replica_on(&cluster, kept, 4).await, replica_id);
     assert_eq!(cluster.metric(3, "ledger_replicas_destroyed_total").await, 1.0);
 
-    // The revision that the liar claims keeps the true ones out only until others were asked.
+    // The forged revision blocks genuine updates only until the node queries other peers.
     let revision = async |node| {
         let request = v1::GetPeersRequest::default();
         discovery(&cluster.node(node)).get_peers(request).await.unwrap().into_inner().system_version
     };
     let both = async || (revision(1).await, revision(3).await);
-    until("the node follows somebody else", both, |(there, here)| there == here).await;
+    until("the node follows an honest peer", both, |(there, here)| there == here).await;
 }

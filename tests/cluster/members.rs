@@ -1,4 +1,4 @@
-//! What nodes report about the cluster, and the problems that they find in their own replicas.
+//! Membership as nodes report it, and integrity checks of local replicas.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ async fn info(node: &Node) -> Result<v1::GetClusterInfoResponse, Status> {
 
 /// Members, leader and term, once all nodes report the same.
 async fn agreed(nodes: &[Node]) -> v1::GetClusterInfoResponse {
-    eventually("all nodes tell the same of the cluster", || async {
+    eventually("all nodes report the same cluster info", || async {
         let mut reported = Vec::new();
         for node in nodes {
             reported.push(info(node).await.map_err(|status| status.to_string())?);
@@ -111,7 +111,7 @@ async fn check(node: &Node, vault: VaultRef, full_check: bool) -> v1::CheckInteg
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_report_who_is_in_the_cluster() {
+async fn nodes_report_cluster_membership() {
     let cluster = Cluster::start(3).await;
     let (nodes, vault) = (cluster.nodes(), cluster.vaults("members", 1).await[0]);
     let reported = agreed(&nodes).await;
@@ -134,7 +134,7 @@ async fn nodes_report_who_is_in_the_cluster() {
             let request = v1::GetSystemStateRequest::default();
             discovery(node).get_system_state(request).await.unwrap().into_inner()
         };
-        until("the node knows of it", state, |state| state.namespaces.len() == 1).await;
+        until("the node knows the namespace", state, |state| state.namespaces.len() == 1).await;
         state_is_reported_once(node).await;
         a_namespace_is_on_the_shard_of_its_own_entities(node, vault).await;
         other_means_are_named(node).await;
@@ -156,7 +156,7 @@ fn spoil_body(cluster: &Cluster, number: usize, vault: VaultRef, height: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_replica_finds_what_is_wrong_with_it() {
+async fn integrity_check_finds_local_corruption() {
     let mut cluster = Cluster::start(3).await;
     let vault = cluster.vaults("checked", 1).await[0];
     for number in 0..30 {
@@ -177,7 +177,7 @@ async fn each_replica_finds_what_is_wrong_with_it() {
             assert_eq!(reported, expected);
         }
         let reported = check(node, VaultRef::SYSTEM, true).await;
-        assert!(reported.healthy, "the directory is a vault too: {reported:?}");
+        assert!(reported.healthy, "`_system` passes the check too: {reported:?}");
     }
     cluster.servers[2].stop().await.unwrap();
     spoil_body(&cluster, 2, vault, 7);
@@ -185,7 +185,7 @@ async fn each_replica_finds_what_is_wrong_with_it() {
     let reported = check(&cluster.node(2), vault, false).await;
     let issues = reported.issues.iter().map(|one| (one.block_height, one.issue_type.as_str()));
     assert!(!reported.healthy && issues.eq([(7, "body")]), "{reported:?}");
-    assert!(check(&cluster.node(1), vault, true).await.healthy, "the others are as they should be");
+    assert!(check(&cluster.node(1), vault, true).await.healthy, "the other replicas are intact");
     let nowhere = VaultRef::new(vault.namespace.0, 99);
     let refused = cluster.node(0).admin().check_integrity(naming(nowhere)).await;
     assert_refused(refused, Code::NotFound, "VAULT_NOT_FOUND");

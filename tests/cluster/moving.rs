@@ -1,4 +1,4 @@
-//! Nodes that restart under other addresses, with their data.
+//! Nodes that restart at a different address and keep their data.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -24,7 +24,7 @@ pub(super) async fn wait_known(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_comes_back_elsewhere_is_found_and_counts() {
+async fn address_change_of_one_node_keeps_it_a_voter() {
     let mut cluster = Cluster::start_with(3, &[SHORT_TICK]).await;
     let vault = cluster.vaults("moved", 1).await[0];
     cluster.node(0).put_in_time(vault, "before", b"1").await;
@@ -38,7 +38,7 @@ async fn a_node_that_comes_back_elsewhere_is_found_and_counts() {
     let read = eventually("it serves what was written", || moved.read(vault, "after")).await;
     assert_eq!(read.as_deref(), Some(&b"2"[..]));
 
-    // Without its vote there is no majority.
+    // The quorum now depends on the moved node's vote.
     cluster.servers[1].kill();
     cluster.node(0).put_in_time(vault, "two-of-three", b"3").await;
 
@@ -48,7 +48,7 @@ async fn a_node_that_comes_back_elsewhere_is_found_and_counts() {
     let port = free_ports(1).unwrap()[0];
     move_to(&mut cluster, 2, port);
     cluster.servers[2].resume().unwrap();
-    let reported = eventually("it says why it is not ready", || async {
+    let reported = eventually("the readiness probe reports the unannounced address", || async {
         let (status, text) =
             cluster.servers[2].http_get("/readyz").await.map_err(|e| e.to_string())?;
         if status == 503 && text.contains("[-] address") { Ok(text) } else { Err(text) }
@@ -63,7 +63,7 @@ async fn a_node_that_comes_back_elsewhere_is_found_and_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_move_all_at_once_or_change_places_find_together() {
+async fn address_swap_and_change_of_all_nodes_converge() {
     let mut cluster = Cluster::start_with(3, &[SHORT_TICK]).await;
     let vault = cluster.vaults("moved", 1).await[0];
     cluster.node(0).put_in_time(vault, "before", b"1").await;

@@ -1,4 +1,4 @@
-//! What operators type: `ledger-admin` and the stand-in for `grpcurl`, with all nodes, with some, and with none.
+//! Operator commands (`ledger-admin` and the `grpcurl` alias) with all, some and none of the nodes running.
 
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
@@ -10,15 +10,15 @@ use serde_json::Value;
 
 use super::harness::*;
 
-/// What must not be in a debug bundle.
+/// Values that must not appear in a debug bundle.
 const SECRET: &str = "hidden-join-secret-0123456789abcdef";
 const STORED: &str = "stored-value-of-a-customer";
-/// Timeout for an answer while a node is frozen. Operators are promised 2 s, but the machine of a test is busy.
+/// Timeout for a command while a node is frozen. The documented bound is 2 s, but test machines are busy.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// What the leader of `_system` answers, if there is one.
+/// Commands that the leader of `_system` serves, if there is one.
 const LISTS: [&str; 2] = ["node list", "shard list"];
 
-/// The tool under its other names.
+/// Runs the CLI through its aliases.
 pub(super) struct Operator {
     folder: PathBuf,
     endpoints: String,
@@ -43,14 +43,14 @@ impl Operator {
         (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
     }
 
-    /// The output of a command that must end with this code.
+    /// The output of a command that must exit with this code.
     pub(super) fn says(&self, line: &str, code: i32) -> String {
         let (found, said, complaint) = self.runs(line);
         assert_eq!(found, code, "{line}: {said}{complaint}");
         said
     }
 
-    /// Repeats a command until it ends with this code and prints this text.
+    /// Retries a command until it exits with this code and prints this text.
     pub(super) async fn eventually_says(&self, line: &str, code: i32, text: &str) {
         let run = async || tokio::task::block_in_place(|| self.runs(line));
         until(line, run, |(found, said, _)| *found == code && said.contains(text)).await;
@@ -64,7 +64,7 @@ fn row<'a>(table: &'a str, first: &str) -> Vec<&'a str> {
     found.unwrap_or_else(|| panic!("no row {first} in {table}"))
 }
 
-/// The answers about a cluster in which everything works.
+/// Checks the output of the status commands on a healthy cluster.
 fn all_is_well(operator: &Operator) {
     let status = operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
     assert!(status.starts_with("OK: 3 nodes, 8 shards, "), "{status}");
@@ -79,7 +79,7 @@ fn all_is_well(operator: &Operator) {
     assert!(code == 1 && complaint.contains("`namespace list` shows"), "{complaint}");
 }
 
-/// A node that stepped down leads nothing, although shards prefer it.
+/// A node that has stepped down leads no shard, even those that prefer it.
 async fn a_node_steps_down(cluster: &Cluster, operator: &Operator) {
     let leader = cluster.leader(1).await;
     let said = operator.says(&format!("ledger-admin stepdown --node {leader}"), 0);
@@ -103,7 +103,7 @@ async fn a_node_steps_down(cluster: &Cluster, operator: &Operator) {
     assert!(!others.contains("an operator asks"), "{others}");
 }
 
-/// Lists nodes or shards, which ends with one of these codes. If no leader of `_system` answers, others do.
+/// Lists nodes or shards, expecting one of these exit codes. Without a `_system` leader, another node responds.
 fn is_listed(operator: &Operator, list: &str, codes: &[i32]) {
     let begun = Instant::now();
     let (code, said, complaint) = operator.runs(&format!("ledger-admin {list} --deadline 1m"));
@@ -114,7 +114,7 @@ fn is_listed(operator: &Operator, list: &str, codes: &[i32]) {
     assert!(begun.elapsed() < ANSWER_MAX, "{list}: after {:?}", begun.elapsed());
 }
 
-/// Asks at once what operators may ask. Each answer must come in time, with its exit code, and name the frozen node.
+/// Runs the status commands concurrently. Each must finish in time with its exit code and name the frozen node.
 fn a_frozen_node_is_named(operator: &Operator, node: &str) {
     let vault = "--namespace acme --vault 1";
     let unreachable = format!("DEGRADED: node {node} is unreachable");
@@ -133,12 +133,12 @@ fn a_frozen_node_is_named(operator: &Operator, node: &str) {
     let begun = Instant::now();
     std::thread::scope(|scope| {
         for list in LISTS {
-            // Another leader may be there in time.
+            // A new leader may be elected in time.
             scope.spawn(move || is_listed(operator, list, &[0, 10]));
         }
         for (line, code, text) in &expected {
             scope.spawn(move || {
-                // An answer that waits for the general time limit is too late.
+                // With this long deadline, a command that waits for it fails the test.
                 let (found, said, complaint) =
                     operator.runs(&format!("ledger-admin {line} --deadline 1m"));
                 let all = format!("{said}{complaint}");
@@ -149,7 +149,7 @@ fn a_frozen_node_is_named(operator: &Operator, node: &str) {
     });
 }
 
-/// The leader of `_system` that a node knows, other than `frozen`.
+/// The leader of `_system` according to node `asked`, once it is not `frozen`.
 async fn system_leader(cluster: &Cluster, asked: usize, frozen: Option<usize>) -> usize {
     eventually("`_system` has a leader", async || {
         let status = cluster.node(asked).status().await?;
@@ -160,7 +160,7 @@ async fn system_leader(cluster: &Cluster, asked: usize, frozen: Option<usize>) -
     .await
 }
 
-/// Freezes the leader of `_system`, then the next one: their kernel accepts connections, and nothing ever answers.
+/// Freezes the leader of `_system`, then its successor. Their kernels still accept connections, but they never respond.
 async fn a_frozen_node_holds_up_no_answer(cluster: &Cluster, operator: &Operator) {
     let leader = system_leader(cluster, 0, None).await;
     let mut addresses = cluster.addresses();
@@ -169,7 +169,7 @@ async fn a_frozen_node_holds_up_no_answer(cluster: &Cluster, operator: &Operator
     let name = &cluster.servers[leader].spec().name;
     cluster.signal(&[leader], Signal::STOP);
     a_frozen_node_is_named(&asking(addresses.join(",")), name);
-    // With the next one, `_system` loses its majority, and nobody is left who believes to lead it.
+    // Freezing the successor costs `_system` its quorum, and no running node considers itself the leader.
     let second = system_leader(cluster, (leader + 1) % 3, Some(leader)).await;
     cluster.signal(&[second], Signal::STOP);
     LISTS.iter().for_each(|list| is_listed(&asking(addresses.join(",")), list, &[11]));
@@ -180,7 +180,7 @@ async fn a_frozen_node_holds_up_no_answer(cluster: &Cluster, operator: &Operator
     operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
 }
 
-/// The file of all nodes, without what nobody else may see.
+/// Writes a debug bundle, asserts that it has no secrets or stored values, and returns its file list.
 fn a_bundle_is_written(operator: &Operator, reached: &str) -> String {
     let said = operator.says("ledger-admin debug-bundle all.tar.gz --overwrite", 0);
     assert!(said.contains(reached), "{said}");
@@ -218,7 +218,7 @@ fn a_stand_in_calls_methods(operator: &Operator) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn operators_see_what_is_wrong_and_what_to_do() {
+async fn operator_commands_diagnose_outages() {
     let folder = tempfile::tempdir().unwrap();
     let secret = folder.path().join("join-secret");
     std::fs::write(&secret, SECRET).unwrap();

@@ -1,5 +1,5 @@
-//! The methods that only clients published since May 2026 know: organizations, vaults with slugs, relationships one by
-//! one, and leaders. `tests/interop` runs such a client.
+//! The methods used only by clients published since May 2026: organizations, vaults with slugs, single relationship
+//! checks, and leader watches. `tests/interop` runs such a client.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use tonic_types::StatusExt as _;
 use super::harness::*;
 use super::raw_call;
 
-/// IDs as published clients draw them: time, worker, and a counter.
+/// Snowflake-style IDs, as published clients generate them: time, worker and counter.
 const ORGANIZATION: u64 = 390_000_000_000_000_001;
 const VAULT: i64 = 390_000_000_000_000_002;
 
@@ -43,7 +43,7 @@ fn renaming(id: u64, name: &str) -> v1::UpdateOrganizationRequest {
     v1::UpdateOrganizationRequest { slug: slug(id), caller: None, name: Some(name.to_owned()) }
 }
 
-/// The field that an invalid request is refused for.
+/// The field for which an invalid request was rejected.
 fn field(status: &Status) -> String {
     let (code, reason) = why(status);
     assert_eq!(code, Code::InvalidArgument, "{status:?}");
@@ -225,7 +225,7 @@ async fn other_services_say_what_to_use(address: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_of_today_find_organizations_vaults_and_relationships() {
+async fn organization_api_serves_published_clients() {
     let cluster = Cluster::start(3).await;
     let nodes = cluster.nodes();
     organizations_are_created_once_and_renamed(&nodes).await;
@@ -245,7 +245,7 @@ async fn watch(node: &Node, vault: Option<VaultRef>) -> Result<Leaders, Status> 
     Ok(discovery.watch_leader(request).await?.into_inner())
 }
 
-/// The next leader that a watch reports; a shard may be without one first. Terms must rise.
+/// The next leader that a watch reports, skipping updates without a leader. Asserts that terms never decrease.
 async fn next_leader(leaders: &mut Leaders, after: u64) -> v1::LeaderUpdate {
     let mut term = after;
     loop {
@@ -261,7 +261,7 @@ async fn next_leader(leaders: &mut Leaders, after: u64) -> v1::LeaderUpdate {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_follows_the_leader_of_a_shard_and_a_client_has_only_so_many() {
+async fn leader_watch_follows_failover_and_is_limited_per_client() {
     const PER_CLIENT: usize = 204;
     let mut cluster = Cluster::start_with(3, &[("LEDGER_CLIENT_SHARE_PERCENT", "10")]).await;
     let vault = cluster.vaults("led", 1).await[0];

@@ -1,4 +1,4 @@
-//! The page for people: what a node serves for it, and what a browser makes of that.
+//! The web page: its HTTP endpoints, and its behavior in a browser.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,7 +12,7 @@ use super::harness::*;
 use super::log_files::{Answer, ask};
 use super::operators::Operator;
 
-/// A name that a page must not take for markup.
+/// A name that the page must not interpret as HTML.
 const HOSTILE_NAME: &str = "<img src=x onerror=\"window.taken=1\">";
 const STORED: &str = "stored-value-of-a-customer";
 
@@ -27,7 +27,7 @@ fn json(address: SocketAddr, path: &str) -> Result<Value, String> {
     if answer.status == 200 { Ok(serde_json::from_str(&text).unwrap()) } else { Err(text) }
 }
 
-/// The files of the page, which a browser fetches once.
+/// The static files support conditional requests with `ETag`.
 fn files_are_kept(address: SocketAddr) {
     for path in ["/", "/page/verifier.wasm"] {
         let file = get(address, path);
@@ -38,11 +38,11 @@ fn files_are_kept(address: SocketAddr) {
     }
 }
 
-/// The same as `cluster-status` prints, and vaults by name with their newest blocks.
+/// The page's data matches `cluster-status`, and lists vaults by name with their latest blocks.
 async fn state_is_shown(operator: &Operator, address: SocketAddr, vault: VaultRef, height: u64) {
     let printed = operator.says("ledger-admin cluster-status --wait-healthy 1m -o json", 0);
     let printed: Value = serde_json::from_str(&printed).unwrap();
-    let shown = eventually("the page is as current", async || {
+    let shown = eventually("the page reports a healthy cluster", async || {
         let shown = json(address, "/page/cluster")?;
         if shown["exit_code"] == 0 { Ok(shown) } else { Err(shown.to_string()) }
     })
@@ -69,7 +69,7 @@ async fn state_is_shown(operator: &Operator, address: SocketAddr, vault: VaultRe
     .await;
 }
 
-/// A proof that holds under the trust file of an operator, and says nothing about keys.
+/// The page's block proof verifies against an operator's trust file and reveals no keys.
 async fn newest_block_is_proved(
     operator: &Operator,
     address: SocketAddr,
@@ -99,7 +99,7 @@ async fn newest_block_is_proved(
     assert!(answer.status == 404 && is_named, "{}", answer.text());
 }
 
-/// The page in a browser: it shows the cluster, believes a proof, and refuses the same one with another byte.
+/// In a browser, the page shows the cluster, verifies a proof, and rejects the same proof with one byte changed.
 async fn a_browser_checks_a_proof(browser: &Browser, address: SocketAddr, vault: VaultRef) {
     browser.open(&format!("http://{address}/"));
     browser.shows("#headline", "Everything works: 3 nodes, 8 shards, ").await;
@@ -107,9 +107,9 @@ async fn a_browser_checks_a_proof(browser: &Browser, address: SocketAddr, vault:
     browser.shows("#vaults", HOSTILE_NAME).await;
     browser.shows("#blocks", HOSTILE_NAME).await;
     assert_eq!(browser.run("return document.images.length"), 1, "a name became an image");
-    // The first vault is checked unasked.
+    // The first vault is verified automatically.
     let proved = browser.shows("#outcome", "Verified by your browser").await;
-    // The name is the node's word, so it is no part of the result.
+    // The name is unverified, so it is not part of the result.
     assert!(proved.contains(&format!("Vault\n{vault}\n")), "{proved}");
     assert!(!proved.contains(HOSTILE_NAME), "{proved}");
     browser.click("#forge");
@@ -119,14 +119,14 @@ async fn a_browser_checks_a_proof(browser: &Browser, address: SocketAddr, vault:
     let trust = get(address, "/page/trust").body;
     browser.shows("#keys", &hash::plain(&trust).to_string()).await;
     assert_eq!(browser.run("return typeof window.taken"), "undefined", "a name became a script");
-    // A busy machine may answer late, which is a degraded cluster.
+    // On a busy machine a late response can make the cluster look degraded, so check only the title's prefix.
     assert_eq!(browser.run("return document.title.startsWith('Ledger')"), true);
     browser.narrow();
     let widths = browser.run("return [document.documentElement.scrollWidth, innerWidth]");
     assert_eq!(widths, serde_json::json!([390, 390]), "a phone has to scroll sideways");
 }
 
-/// Files of the visitor: a proof of a value, and whose signatures count.
+/// The page verifies a proof file against a trust file, both supplied by the visitor.
 async fn a_browser_checks_files(
     browser: &Browser,
     operator: &Operator,
@@ -151,7 +151,7 @@ async fn a_browser_checks_files(
     browser.choose("#proof-file", &list);
     let shown = browser.shows("#outcome", r#"relationships with resource "doc:other""#).await;
     assert!(shown.contains(summary["block_time"].as_str().unwrap()), "{shown}");
-    // A proof is no trust file.
+    // A proof is not a valid trust file.
     browser.choose("#trust-file", &proof);
     browser.shows("#outcome", "Nothing was checked: the trust file is malformed").await;
 }

@@ -77,7 +77,7 @@ async fn serving_status(node: &Node, service: &str) -> ServingStatus {
     HealthClient::new(node.channel.clone()).check(request).await.unwrap().into_inner().status()
 }
 
-/// Nothing that the node says implies a leader or a quorum, and it is still alive.
+/// Asserts that the node stays live but reports neither a leader nor a quorum.
 async fn assert_isolated(cluster: &Cluster, number: usize, vault: VaultRef) {
     let (node, server) = (cluster.node(number), &cluster.servers[number]);
     let probe = async || server.http_get("/readyz").await.unwrap();
@@ -137,11 +137,11 @@ async fn partitioned_node_ends_watches_and_claims_no_leader_or_readiness() {
     let client = Client::unconnected(ClientConfig::new(addresses)).unwrap();
     let options = ChangeOptions { heartbeat_ms: Some(60_000), ..ChangeOptions::default() };
     let mut resuming = client.with_deadline(WAIT_MAX).watch_changes(vault, options);
-    // Polled until it has opened, and then left alone. Polling it is cancel-safe.
+    // Poll until the watch has opened, then leave it idle. Polling is cancel-safe.
     let begun = Instant::now();
     while resuming.next_height() != Some(2) {
         assert!(timeout(Duration::from_millis(250), resuming.next()).await.is_err());
-        assert!(begun.elapsed() < WAIT_MAX, "the watch does not know where it starts");
+        assert!(begun.elapsed() < WAIT_MAX, "the watch did not learn its start height");
     }
     let request = v1::WatchChangesRequest { heartbeat_ms: Some(1_000), ..about(vault) };
     let changes = node.ledger().watch_changes(request).await.unwrap().into_inner();

@@ -73,7 +73,7 @@ fn as_model(items: &[VerifiedItem]) -> Model {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_height_is_proved_and_every_list_is_complete() {
+async fn historical_proofs_and_verified_lists_match_model() {
     let mut cluster = Cluster::start(3).await;
     let vault = cluster.vaults("past", 1).await[0];
     let writer = client(cluster.addresses(), &cluster.directory("writer")).await;

@@ -1,8 +1,8 @@
-//! Pods as Kubernetes starts them: user, read-only root, environment and probes of the manifest, host names that only a
-//! DNS server knows. Then the commands of the operators' guide, word for word.
+//! Runs nodes as Kubernetes would: with the manifest's user, read-only root, environment and probes, and with host
+//! names that only a DNS server resolves. Then runs the commands of the operators' guide verbatim.
 //!
-//! Owns a second process of this test binary with its own network and mounts, which disappear when it exits. Where such
-//! a process cannot be created, the test is skipped and the reason is printed.
+//! The test re-executes this binary in private network and mount namespaces, which disappear when it exits. If they
+//! cannot be created, the test is skipped and the reason is printed.
 
 mod machine;
 pub(crate) mod manifest;
@@ -15,7 +15,7 @@ use self::manifest::Manifest;
 use super::elastic_nodes::{MOVES_TIME_MAX, SPEED, placed};
 use super::harness::*;
 
-/// The guide's file.
+/// The snapshot path that the guide uses.
 const SNAPSHOT: &str = "/data/backups/snapshot-20240115.tar.gz";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,7 +32,7 @@ async fn pods_of_the_manifest_found_a_cluster_and_are_operated_as_the_guide_says
 #[ignore = "started by pods_of_the_manifest_… in namespaces of its own"]
 async fn inside_of_namespaces() {
     if !is_isolated() {
-        eprintln!("not in namespaces of its own, so nothing is done");
+        eprintln!("skipping: not running in private namespaces");
         return;
     }
     let machine = Machine::new();
@@ -44,7 +44,7 @@ async fn inside_of_namespaces() {
     pods[0].exec(&format!("ledger-cli snapshot create {SNAPSHOT}"));
     scale(&machine, &manifest, &mut pods).await;
     drop(pods);
-    // The guide's variables alone, and all names with a prefix, as overlays give them.
+    // Use only the guide's variables, and prefix all names as a kustomize overlay does.
     let mut manifest = Manifest::read().with_prefix("dev-");
     manifest.environment = vec![("BOOTSTRAP_EXPECT".to_owned(), "3".to_owned())];
     let pods = found(&machine, &manifest).await;
@@ -97,7 +97,7 @@ fn commands_of_the_guide_work(pods: &[Pod]) {
     // `kubectl logs inferadb-ledger-0 | grep -i raft` shows that the cluster has formed.
     let log = pods[0].log().to_lowercase();
     assert!(log.lines().any(|line| line.contains("node serves") && line.contains("raft")), "{log}");
-    // The tool keeps its state although the root is read-only.
+    // The CLI can store its state although the root file system is read-only.
     pods[0].exec("ledger-cli namespace create acme");
     pods[0].exec("ledger-cli vault create -n acme");
     pods[0].exec("ledger-cli put -n acme -v 1 --key colour --value blue");
@@ -127,8 +127,8 @@ async fn rolling_restart(pods: &mut [Pod]) {
     }
 }
 
-/// `kubectl scale` to five pods, to three once the last two nodes have left, to five again, on the old volumes, and to
-/// three without a word to the nodes.
+/// `kubectl scale` to five pods, to three after decommissioning the last two, to five again on the old volumes, and to
+/// three without decommissioning.
 async fn scale(machine: &Machine, manifest: &Manifest, pods: &mut Vec<Pod>) {
     for ordinal in 3..5 {
         pods.push(machine.create_pod(manifest, ordinal));
@@ -153,8 +153,8 @@ async fn scale(machine: &Machine, manifest: &Manifest, pods: &mut Vec<Pod>) {
     end_surplus_pods(pods).await;
 }
 
-/// `kubectl scale` to three pods and nothing else: Kubernetes ends both others at once, and they stay until no shard
-/// loses its majority by that.
+/// `kubectl scale` to three pods without decommissioning. Kubernetes terminates the other two at once, and they delay
+/// their exit until no shard would lose its quorum.
 async fn end_surplus_pods(pods: &mut [Pod]) {
     for pod in &mut pods[3..] {
         pod.server_mut().terminate().unwrap();
@@ -164,7 +164,7 @@ async fn end_surplus_pods(pods: &mut [Pod]) {
         assert!(pod.log().contains("no shard needs this node any more"), "{}", pod.log());
     }
     let shards =
-        placed("the others answer", || async { pods[0].try_exec("ledger-cli shard list -o json") })
+        placed("the others answer", || async { pods[0].try_exec("the remaining nodes respond") })
             .await;
     let shards: Value = serde_json::from_str(&shards).unwrap();
     let has_majority = |shard: &Value| {

@@ -1,4 +1,4 @@
-//! Fail points of a running server, set through a file that it follows.
+//! Sets the fail points of a running server through a file that it watches.
 
 use ledger::test_hooks::{POINTS_VARIABLE, SEEN_SUFFIX};
 use tempfile::TempDir;
@@ -19,12 +19,12 @@ impl Points {
         Points { folder, variable }
     }
 
-    /// The setting that makes the server follow the file.
+    /// The setting that makes the server watch the file.
     pub(crate) fn setting(&self) -> (&'static str, &str) {
         (POINTS_VARIABLE, &self.variable)
     }
 
-    /// Restarts a node so that it alone follows a new file.
+    /// Restarts a node so that it alone watches a new file.
     pub(crate) async fn of(cluster: &mut Cluster, number: usize) -> Points {
         let points = Points::new();
         let (name, file) = points.setting();
@@ -34,7 +34,7 @@ impl Points {
         points
     }
 
-    /// Replaces all fail points atomically. A server that does not run has them from its next start on.
+    /// Replaces all fail points atomically. A stopped server applies them at its next start.
     pub(crate) fn write(&self, text: &str) {
         let fresh = self.folder.path().join("fresh");
         std::fs::write(&fresh, text).unwrap();
@@ -46,6 +46,6 @@ impl Points {
         self.write(text);
         let seen = format!("{}{SEEN_SUFFIX}", self.variable);
         let applied = async || std::fs::read_to_string(&seen).unwrap_or_default();
-        until("the server follows its fail points", applied, |found| found == text).await;
+        until("the server applies its fail points", applied, |found| found == text).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Proofs from real servers: accepted if correct, refused if one byte is wrong.
+//! Proofs from real servers verify, and are rejected if any byte is changed.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use super::harness::*;
 
 const RELATIONSHIP: (&str, &str, &str) = ("document:7", "viewer", "user:alice");
 
-/// A client that verifies answers, and remembers what it has seen in this directory.
+/// A verifying client that keeps its trust state in `state_dir`.
 pub(crate) async fn client(addresses: Vec<String>, state_dir: &Path) -> Client {
     Client::connect(verifying(addresses, TrustSource::FirstUse, state_dir)).await.unwrap()
 }
@@ -63,7 +63,7 @@ async fn write(client: &Client, vault: VaultRef, value: &[u8]) -> u64 {
     client.write(vault, vec![set("present", value), grant]).await.unwrap().height
 }
 
-/// Every single-byte change of a saved proof is refused, unless its meaning is the same.
+/// Every single-byte change of a saved proof is rejected, unless the proof keeps its meaning.
 fn assert_no_byte_can_change(proof: &SavedProof, bundle: &ledger_proof::TrustBundle) {
     let bytes = proof.encode();
     let check = |bytes: &[u8]| {
@@ -93,7 +93,7 @@ fn assert_no_byte_can_change(proof: &SavedProof, bundle: &ledger_proof::TrustBun
             }
         }
     }
-    assert!(refused * 10 > bytes.len() * 9, "{refused} of {} changes refused", bytes.len());
+    assert!(refused * 10 > bytes.len() * 9, "{refused} of {} changes rejected", bytes.len());
     for length in [0, 1, 16, bytes.len() / 2, bytes.len() - 1] {
         assert!(check(&bytes[..length]).is_err(), "{length} bytes");
     }
@@ -102,7 +102,7 @@ fn assert_no_byte_can_change(proof: &SavedProof, bundle: &ledger_proof::TrustBun
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_are_proved_through_every_node_and_across_restarts() {
+async fn proofs_verify_through_every_node_and_across_restarts() {
     let mut cluster = Cluster::start(3).await;
     let vault = cluster.vaults("proofs", 1).await[0];
     let fresh = VerifiedOptions::linearizable();
@@ -143,9 +143,9 @@ async fn answers_are_proved_through_every_node_and_across_restarts() {
     assert!(matches!(answer.values(), [VerifiedValue::Present { value, .. }] if value == b"after"));
 }
 
-/// A client that trusts one cluster refuses all others.
+/// A client that trusts one cluster rejects all others.
 #[tokio::test(flavor = "multi_thread")]
-async fn another_cluster_is_not_believed() {
+async fn proofs_from_another_cluster_are_rejected() {
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("trusted", 1).await[0];
     let state_dir = cluster.directory("client");

@@ -1,4 +1,5 @@
-//! Deleted vaults after their retention time: only their rows are removed, on every node, even on lagging ones.
+//! Purging of deleted vaults after their retention period. Only their rows are removed, on every node, even lagging
+//! ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,9 +19,9 @@ const AWAY: usize = 2;
 /// Writes to each vault: more than the state tree buffers before it flushes pages.
 const WRITES: usize = 300;
 
-/// What a stopped server's store has of a vault: its row, and the number of other rows by family.
+/// Reads a vault's row, and its row counts by column family, from the store of a stopped server.
 fn stored(server: &Server, vault: VaultRef) -> (VaultRow, BTreeMap<&'static str, usize>) {
-    assert_eq!(server.process_id(), None, "a store has one process");
+    assert_eq!(server.process_id(), None, "the server must be stopped");
     let store = open_store(&server.spec().data_dir);
     let view = StoreView::pinned(&store);
     let (from, to) = vault_range(vault);
@@ -76,7 +77,7 @@ async fn wait_purged(cluster: &Cluster, count: f64) {
 
 /// Waits until every node has applied the same entries of these shards; others may be hibernated.
 async fn wait_level_shards(cluster: &Cluster, shards: &BTreeSet<u64>) {
-    eventually("these shards are level", || async {
+    eventually("these shards converge", || async {
         let mut applied: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
         for node in cluster.nodes() {
             let reported = node.shards().await?;
@@ -118,7 +119,7 @@ async fn fill(node: &Node, vaults: &[VaultRef]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_vault_is_kept_for_as_long_as_was_set_and_then_gone_everywhere() {
+async fn purge_removes_deleted_vault_everywhere_after_retention() {
     let mut cluster = Cluster::start_with(3, &[SHORT_TICK, (RETENTION, "never")]).await;
     let vaults = cluster.vaults("kept", 2).await;
     let (gone, stays, namespace) = (vaults[0], vaults[1], vaults[0].namespace);
@@ -131,7 +132,7 @@ async fn a_deleted_vault_is_kept_for_as_long_as_was_set_and_then_gone_everywhere
     delete_namespace(&cluster.node(2), ended).await.unwrap();
     wait_same_applied(&cluster).await;
 
-    // Kept forever: a restart changes nothing, and logs what is kept.
+    // With unlimited retention, a restart purges nothing.
     restart_with(&mut cluster, "never", |server| {
         assert_whole(server, gone, VaultStatus::Deleted);
         assert_whole(server, own(ended), VaultStatus::Deleted);
@@ -144,7 +145,7 @@ async fn a_deleted_vault_is_kept_for_as_long_as_was_set_and_then_gone_everywhere
         shards.extend([gone, own(ended)].map(|vault| stored(server, vault).0.owner.0));
     })
     .await;
-    // No request needs the shards, which are hibernated since the start.
+    // The purge must happen although no request wakes the shards, which have been hibernated since the restart.
     wait_purged(&cluster, 2.0).await;
     wait_level_shards(&cluster, &shards).await;
     wait_awaiting(&cluster, 0.0).await;
@@ -174,7 +175,7 @@ async fn a_deleted_vault_is_kept_for_as_long_as_was_set_and_then_gone_everywhere
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_away_purges_by_log_and_by_snapshot() {
+async fn purge_reaches_lagging_node_by_log_and_by_snapshot() {
     let settings = [&SHORT_LOG[..], &[(RETENTION, "0")]].concat();
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vaults = cluster.vaults("away", 3).await;
@@ -210,7 +211,7 @@ async fn a_node_that_was_away_purges_by_log_and_by_snapshot() {
     assert_held(&cluster.replicas(), &acknowledged).await;
     wait_same_applied(&cluster).await;
     let installed = cluster.metric(AWAY, "ledger_snapshots_installed_total").await;
-    assert!(installed >= 1.0, "the shard came by {installed} snapshots");
+    assert!(installed >= 1.0, "expected a snapshot, but {installed} were installed");
     for node in cluster.nodes() {
         is_refused(&node, by_log, "VAULT_DELETED").await;
         is_refused(&node, by_snapshot, "VAULT_DELETED").await;

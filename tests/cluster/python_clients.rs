@@ -1,8 +1,7 @@
-//! Python clients against real nodes: one that uses only reflection, and one with stubs generated from the protocol
-//! files here.
+//! Runs Python clients against real nodes: one that uses only gRPC reflection, and one with stubs generated from this
+//! repository's `.proto` files.
 //!
-//! Owns the processes that it runs. Where `tests/python/install.sh` could not install gRPC for Python, they are skipped
-//! and the reason is printed.
+//! If `tests/python/install.sh` has not installed gRPC for Python, the tests are skipped and the reason is printed.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -37,11 +36,11 @@ impl Python {
         let paths = std::env::join_paths([stubs, &self.packages]).unwrap();
         let mut command = Command::new(&self.interpreter);
         command.arg("-B").arg(&script).arg(argument).env("PYTHONPATH", paths).stdin(Stdio::null());
-        // Every call in the scripts has a deadline, so they end.
+        // Every call in the scripts has a deadline, so no timeout is needed here.
         let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
         let Output { status, stdout, stderr } = output;
         let (stdout, stderr) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
-        assert!(status.success(), "{} ended with {status}:\n{stdout}{stderr}", script.display());
+        assert!(status.success(), "{} exited with {status}:\n{stdout}{stderr}", script.display());
         stdout.into_owned()
     }
 }

@@ -1,4 +1,4 @@
-//! A replica with a diverged chain: detected through the others' signatures, quarantined, and repaired.
+//! A replica whose chain has diverged is detected through its peers' signatures, quarantined, and repaired.
 
 use std::path::Path;
 
@@ -17,8 +17,8 @@ use super::points::Points;
 const DIVERGED: &str = "vault_health{state=\"diverged\"}";
 const REBUILD: &str = "LEDGER_VAULT_REBUILD_S";
 
-/// Changes the time in the vault's last block on a stopped node's disk, and everything derived from it, so that the
-/// disk is consistent in itself.
+/// Changes the timestamp of the vault's last block on a stopped node's disk, and everything derived from it, so that
+/// the replica stays internally consistent.
 fn forge_last_block(data_dir: &Path, vault: VaultRef) -> Digest {
     let store = open_store(data_dir);
     let view = StoreView::live(&store);
@@ -53,7 +53,7 @@ pub(super) async fn diverged(cluster: &Cluster, number: usize) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_with_another_history_is_put_in_quarantine() {
+async fn diverged_replica_is_quarantined() {
     let settings =
         [("LEDGER_CHECKPOINT_INTERVAL_MS", "300"), ("LEDGER_SHARDS", "1"), (REBUILD, "never")];
     let mut cluster = Cluster::start_with(3, &settings).await;
@@ -64,7 +64,7 @@ async fn a_replica_with_another_history_is_put_in_quarantine() {
         cluster.node(0).put_in_time(other, "key", &[value]).await;
     }
     cluster.level(&vaults).await;
-    // The worst case: it leads, and is the preferred leader when it comes back.
+    // The worst case: the victim is the leader, and is the preferred leader when it restarts.
     let victim = cluster.leader(1).await;
     let rest = [(victim + 1) % 3, (victim + 2) % 3];
     cluster.servers[victim].stop().await.unwrap();
@@ -91,10 +91,10 @@ async fn a_replica_with_another_history_is_put_in_quarantine() {
     assert!(said.contains(&healthy), "{said}");
 
     until("another node leads", || cluster.leader(1), |leader| *leader != victim).await;
-    // Requests to this node are answered with the true history, by another one.
+    // Requests to this node are forwarded to a replica with the true history.
     let height = cluster.node(victim).put_in_time(vault, "key", b"through it").await;
     let read = async || cluster.node(victim).read(vault, "key").await;
-    assert_eq!(eventually("it passes reads on", read).await, Some(b"through it".to_vec()));
+    assert_eq!(eventually("the node forwards reads", read).await, Some(b"through it".to_vec()));
     let here = cluster.replicas()[victim].tip(vault).await.unwrap_err();
     let ledger_cli::replicas::ReplicaError::Refused { status, .. } = here else { panic!("{here}") };
     assert_eq!(why(&status), (Code::FailedPrecondition, "VAULT_UNAVAILABLE".to_owned()));
@@ -109,10 +109,10 @@ async fn a_replica_with_another_history_is_put_in_quarantine() {
 
     cluster.servers[victim].kill();
     cluster.resume(victim).await;
-    assert_eq!(diverged(&cluster, victim).await, 1.0, "a restart does not let it out");
+    assert_eq!(diverged(&cluster, victim).await, 1.0, "the quarantine survives a restart");
 }
 
-/// Writes until the node has noticed that its replica of a vault has another history.
+/// Writes until the node has detected that its replica of the vault diverged.
 async fn wait_quarantined(cluster: &Cluster, victim: usize, vault: VaultRef) {
     let found = async || {
         cluster.node((victim + 1) % 3).put_in_time(vault, "key", b"goes on").await;

@@ -1,6 +1,4 @@
-//! CPU time of this thread.
-//!
-//! Owns the clock. Must never measure wall time: the machine has other work.
+//! Measures the CPU time of the current thread, which unlike wall time excludes other load on the machine.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The cost of changed keys and proofs in the state tree.
+//! Benchmarks updates and proofs in the state tree.
 //!
 //! Measured are the CPU time of the single thread, and the bytes of pages with their keys. Rows, record hashes and the
 //! in-memory store are not counted.
@@ -27,9 +27,10 @@ static ALLOCATOR: PeakAlloc = PeakAlloc;
 
 /// Default memory budget for a node's trees.
 const BUDGET_BYTES: usize = 64 * 1024 * 1024;
-/// Keys per batch, and the minimum number of changed keys per measurement: fewer where each costs more.
+/// Pairs of keys per batch and minimum changed keys per measurement. Small batches cost more per key, so they run
+/// fewer.
 const BATCHES: [(u64, u64); 4] = [(1, 3_000), (10, 10_000), (100, 30_000), (1_000, 60_000)];
-/// Minimum number of changed keys when pages are written behind: two flushes of the largest kind.
+/// Minimum number of changed keys with write-behind pages: enough for two flushes of the maximum size.
 const BEHIND_KEYS: u64 = 56_000;
 const PROOFS: u64 = 5_000;
 /// Items per page of a list.
@@ -111,7 +112,7 @@ fn measure_updates(
     }
 }
 
-#[expect(clippy::print_stderr, reason = "says how it is used")]
+#[expect(clippy::print_stderr, reason = "prints the usage")]
 fn misused() -> ExitCode {
     eprintln!("usage: state_tree [KEYS]..., or state_tree packages [BLOCKS]");
     ExitCode::FAILURE

@@ -1,7 +1,7 @@
-//! The size of a verified read of one key in a large vault: a chain with one new key per block, and proofs as returned
-//! by `VerifiedGet`, each checked like a client does.
+//! Measures the size of a single-key verified read in a large vault.
 //!
-//! Owns the chain, which exists only in memory. Must never count a proof that fails its check.
+//! Builds an in-memory chain with one new key per block, and creates proofs as `VerifiedGet` does. Each proof is
+//! verified before it is counted.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -65,7 +65,7 @@ type Part = fn(&Sizes) -> usize;
 /// What the reader already knows about the log.
 #[derive(Clone, Copy)]
 pub(crate) enum KnownSize {
-    /// Nothing: its first read.
+    /// No checkpoint: this is the client's first read.
     Nothing,
     /// The log at this number of blocks.
     Size(u64),
@@ -165,7 +165,7 @@ impl Chain {
         SignedNote::new(&checkpoint, lines).encode()
     }
 
-    /// The answer for key `number` in the newest block; keys exist below [`Chain::blocks`].
+    /// The response for key `number` at the latest block. Keys below [`Chain::blocks`] exist.
     pub(crate) fn package(
         &mut self,
         number: u64,
@@ -192,14 +192,14 @@ impl Chain {
         VerifiedRead { block, items: vec![ReadItem { proof, value }] }
     }
 
-    /// Sizes of an answer, after a client that has only the bundle has checked it.
+    /// Verifies a response as a client with only the trust bundle would, and returns its sizes.
     pub(crate) fn checked(&self, number: u64, knows: KnownSize, read: &VerifiedRead) -> Sizes {
         let bytes = read.encode();
         self.check(number, knows, &bytes, None);
         sizes(read, bytes.len())
     }
 
-    /// Decodes and checks an answer like a client does. Returns the CPU time.
+    /// Decodes and verifies a response as a client would. Returns the CPU time.
     fn check(
         &self,
         number: u64,
@@ -222,8 +222,8 @@ impl Chain {
         let request = ReadRequest { origin: &origin(), at, keys: &[key] };
         let mut spent = Duration::ZERO;
         let answer = timed(&mut spent, || {
-            let read = VerifiedRead::decode(bytes).expect("an answer decodes");
-            read.verify(&request, &trust, known.as_ref()).expect("an answer holds")
+            let read = VerifiedRead::decode(bytes).expect("the response decodes");
+            read.verify(&request, &trust, known.as_ref()).expect("the response verifies")
         });
         let is_there = (1..self.blocks()).contains(&number);
         let is_present = matches!(answer.values[0], VerifiedValue::Present { .. });
@@ -268,7 +268,7 @@ fn value(number: u64) -> Vec<u8> {
     value
 }
 
-/// The bundle of a new cluster: nodes are named as in a stateful set.
+/// The trust bundle of a new cluster, with node names as in a Kubernetes `StatefulSet`.
 fn bundle(keys: &[NodeKey]) -> TrustBundle {
     let voters = (1u64..).zip(keys).map(|(number, key)| BundleVoter {
         node: NodeId(number),
@@ -420,7 +420,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_all_of_a_package() {
+    fn proof_size_is_the_sum_of_its_parts() {
         let mut chain = Chain::grown(3_000);
         for (number, knows) in [(7, KnownSize::Nothing), (3_007, KnownSize::Size(2_047))] {
             let read = chain.package(number, knows, 2);
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_read_does_not_outgrow_the_aim() {
+    fn proof_size_of_first_read_meets_target() {
         // A sixteenth of a million blocks: both paths are four levels shorter, and everything else has the same size.
         let blocks = 1_000_000 / 16;
         let more = 4 * (size_of::<u16>() + Digest::LEN) + 4 * Digest::LEN;

@@ -1,6 +1,6 @@
-//! Rows and pages of one tree in memory, in place of a node's RocksDB.
+//! An in-memory replacement for RocksDB that holds the rows and pages of one tree.
 //!
-//! Must never measure anything: the cost of a lookup belongs to the tree.
+//! Lookups are not timed separately; their cost counts toward the tree.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,4 +1,4 @@
-//! The two tables that a run prints.
+//! Formats the result tables for updates and proofs.
 
 use std::time::Duration;
 

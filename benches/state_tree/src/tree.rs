@@ -1,4 +1,4 @@
-//! The ledger's tree as a node uses it: one row per key, write-behind pages, and a memory budget.
+//! The state tree as a node uses it: one row per key, write-behind pages, and a memory budget.
 //!
 //! Rows and pages are in memory where the node has RocksDB, so that only the tree is measured. Pages are written and
 //! memory is freed under the same conditions as in `shard/core/src/apply/vault_state.rs`.
@@ -204,9 +204,9 @@ impl LedgerTree {
             let proof = timed(&mut cost.make, || {
                 self.tree.prove_list(b"\x01", Some(&kept), limits, &self.rows)
             });
-            let proof = proof.expect("memory does not fail").expect("the kept key is there");
+            let proof = proof.expect("memory does not fail").expect("the start key exists");
             cost.bytes += proof.encode().len() as u64;
-            let ListProof::Page(page) = proof else { panic!("what begins with a key is a page") };
+            let ListProof::Page(page) = proof else { panic!("a proof with a start key must be a page") };
             timed(&mut cost.verify, || page.verify(&root, b"\x01")).expect("the proof holds");
         }
         cost

@@ -1,4 +1,4 @@
-//! The keys and the changes to them, from fixed seeds.
+//! Generates keys and updates deterministically from fixed seeds.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +39,7 @@ pub(crate) struct Draw {
 }
 
 impl Draw {
-    /// Draws among `keys` keys, always in the same order.
+    /// Creates a deterministic generator of numbers below `keys`.
     pub(crate) fn new(keys: u64) -> Draw {
         Draw { keys, state: 0x5eed }
     }
@@ -50,7 +50,7 @@ impl Draw {
         mix(self.state) % self.keys
     }
 
-    /// `count` different numbers, in the order drawn.
+    /// `count` distinct numbers, in the order generated.
     pub(crate) fn batch(&mut self, count: u64) -> Vec<u64> {
         let mut seen = BTreeSet::new();
         let mut numbers = Vec::new();

@@ -8,7 +8,7 @@ use crate::{DecodeOutcome, canonical, trust};
 pub(crate) fn checkpoint(input: &[u8]) -> DecodeOutcome {
     let Ok(text) = std::str::from_utf8(input) else { return DecodeOutcome::Refused };
     if let Ok(origin) = Origin::parse(text.trim_end_matches('\n')) {
-        assert_eq!(origin.to_string(), text.trim_end_matches('\n'), "an origin has one form");
+        assert_eq!(origin.to_string(), text.trim_end_matches('\n'), "origin encoding is not canonical");
     }
     canonical(
         input,
@@ -22,7 +22,7 @@ pub(crate) fn signed_note(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, SignedNote::parse, SignedNote::encode);
     let Ok(note) = SignedNote::parse(input) else { return outcome };
     if let Ok(checkpoint) = note.checkpoint() {
-        assert_eq!(checkpoint.text(), note.text, "the text that is signed is the checkpoint's");
+        assert_eq!(checkpoint.text(), note.text, "the signed text differs from the checkpoint");
     }
     let counted = note.cosignatures(&trust::sample_signers());
     assert!(counted.is_err() || note.signatures.len() >= counted.map_or(0, |lines| lines.len()));

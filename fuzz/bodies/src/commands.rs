@@ -1,8 +1,8 @@
 //! Sequences of log commands, applied to the real state machine.
 //!
-//! The input is a series of choices, so every input is a valid log. Most fields fit the current state, which lets a
-//! sequence get deep: a restore that is finished, written to, moved and deleted. The others are boundary values. Only
-//! what a follower would accept is applied. The properties:
+//! The input is read as a series of choices, so every input is a valid log. Most fields are consistent with the current
+//! state, so that a sequence can reach deep states, such as a vault that is restored, written to, moved and deleted.
+//! The remaining fields are boundary values. Only commands that a follower would accept are applied. The properties:
 //!
 //! - apply neither panics nor returns a fault,
 //! - every vault passes the full integrity check, which includes the auditor's replay,
@@ -22,7 +22,7 @@ use crate::DecodeOutcome;
 use choices::Choices;
 use node::{Node, SECOND_NS, START_NS};
 
-/// Most steps of one input.
+/// Maximum number of steps per input.
 const STEPS_MAX: usize = 200;
 
 /// Applies the log that the input describes. Accepted if a data vault got a block.
@@ -69,7 +69,7 @@ fn config(choices: &mut Choices<'_>) -> ApplyConfig {
     }
 }
 
-/// Changes the time of the next entries, and how far it is trusted.
+/// Changes the timestamp of the next entries and its trust flags.
 fn pass_time(choices: &mut Choices<'_>, node: &mut Node) {
     node.end_entry();
     let now_ns = node.clock.time_ns;
@@ -79,7 +79,7 @@ fn pass_time(choices: &mut Choices<'_>, node: &mut Node) {
     (node.clock.is_agreed, node.clock.is_guess) = (!choices.is_rare(), choices.is_rare());
 }
 
-/// What changes the state machine from outside its log.
+/// Injects an event from outside the log: a quorum recovery or a restart.
 fn disturb(choices: &mut Choices<'_>, node: &mut Node) {
     match choices.below(3) {
         0 => node.recover_quorum(ShardId(choices.of(&[1, 2])), choices.near(START_NS / SECOND_NS)),

@@ -15,7 +15,7 @@ pub(crate) fn open(tokens_of: ClusterId, token: &[u8]) -> Option<Vec<u8>> {
     let by_bytes = tokens.open_bytes(&query(), token);
     if let Some(Ok(cursor)) = by_text {
         let sealed = tokens.seal(&query(), &cursor);
-        assert_eq!(sealed.as_bytes(), token, "two tokens of one place are accepted");
+        assert_eq!(sealed.as_bytes(), token, "page token encoding is not canonical");
     }
     let cursor = by_bytes.ok()?;
     Some(tokens.seal_bytes(&query(), &cursor))

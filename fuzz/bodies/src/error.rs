@@ -1,18 +1,18 @@
 //! The two errors that page tokens can return.
 
-/// Why a token is refused.
+/// The reason why a page token is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Failure {
-    /// It belongs to another cluster or another query.
+    /// The token belongs to another cluster or another query.
     PageToken,
-    /// It is too long.
+    /// The token is too long.
     Limit {},
 }
 
 impl Failure {
     /// The error for an exceeded limit.
     pub(crate) fn limit(_: &str, _: &str, len: usize, max: usize) -> Failure {
-        assert!(len > max, "a limit is reported only if it was passed");
+        assert!(len > max, "reported a limit that was not exceeded");
         Failure::Limit {}
     }
 }

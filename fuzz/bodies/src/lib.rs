@@ -1,10 +1,8 @@
-//! What the fuzz targets do with their input: one function for each decoder of external bytes, and one that applies
-//! sequences of commands.
+//! Bodies of the fuzz targets: one function per decoder of untrusted bytes, and one that applies command sequences.
 //!
-//! Owns the properties that every decoder must have: it returns a value or a typed error and never panics, it accepts
-//! only the canonical encoding of a value, and decoding an encoded value gives the same value. Must never do I/O or
-//! keep state between inputs: an input that failed once must fail again. The fuzzer runs these functions, and so do the
-//! tests of this crate, on the files in `fuzz/corpus/`.
+//! Every decoder must return a value or a typed error without panicking, accept only the canonical encoding, and
+//! round-trip. The bodies do no I/O and keep no state between inputs, so every failure is reproducible. Both the fuzzer
+//! and this crate's tests run them; the tests replay the files in `fuzz/corpus/`.
 
 mod checkpoints;
 mod commands;
@@ -79,7 +77,7 @@ pub fn run(name: &str, input: &[u8]) {
     (target.run)(input);
 }
 
-/// Checks that an accepted input is the encoding of its value, and decodes again.
+/// Checks that an accepted input is the canonical encoding of its value, and that the value round-trips.
 fn canonical<T, E>(
     input: &[u8],
     decode: impl Fn(&[u8]) -> Result<T, E>,
@@ -92,13 +90,13 @@ where
     match decode(input) {
         Ok(value) => {
             let written = encode(&value);
-            assert_eq!(written, input, "two encodings of one value are accepted");
-            let again = decode(&written).expect("what was accepted is accepted again");
-            assert_eq!(again, value, "a value changes when it is written and read");
+            assert_eq!(written, input, "accepted a non-canonical encoding");
+            let again = decode(&written).expect("the re-encoded value decodes");
+            assert_eq!(again, value, "value does not round-trip");
             DecodeOutcome::Accepted
         }
         Err(error) => {
-            assert!(!error.to_string().is_empty(), "an error says something");
+            assert!(!error.to_string().is_empty(), "error message is empty");
             DecodeOutcome::Refused
         }
     }
@@ -124,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn decoders_that_are_not_canonical_are_caught() {
+    fn canonical_check_catches_faulty_decoders() {
         assert!(!is_caught(good, |number| vec![*number]));
         assert!(is_caught(|input| good(&input[..input.len().min(1)]), |number| vec![*number]));
         assert!(is_caught(|input| Ok(input[0]), |number| vec![*number]));
@@ -133,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn targets_have_names_of_their_own() {
+    fn target_names_are_sorted_and_unique() {
         assert!(TARGETS.is_sorted_by(|left, right| left.name < right.name));
     }
 }

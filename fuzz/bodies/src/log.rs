@@ -25,7 +25,7 @@ pub(crate) fn transaction(input: &[u8]) -> DecodeOutcome {
 pub(crate) fn entry(input: &[u8]) -> DecodeOutcome {
     let time_ns = proposal_time_ns(input);
     let Ok(entry) = EntryData::decode(input) else { return DecodeOutcome::Refused };
-    assert_eq!(time_ns, Some(entry.time_ns), "the time is where it is looked for");
+    assert_eq!(time_ns, Some(entry.time_ns), "proposal_time_ns differs from the decoded time");
     if entry.feature_level == FEATURE_LEVEL {
         let mut builder = EntryBuilder::new(entry.proposer, entry.time_ns)
             .under(FEATURE_LEVEL, entry.is_time_agreed)
@@ -33,22 +33,22 @@ pub(crate) fn entry(input: &[u8]) -> DecodeOutcome {
         for command in &entry.commands {
             builder.push(&command.encode());
         }
-        assert_eq!(builder.finish(), input, "two encodings of one entry are accepted");
+        assert_eq!(builder.finish(), input, "accepted a non-canonical entry encoding");
     }
     let mut outcome = DecodeOutcome::Accepted;
     for command in &entry.commands {
-        assert_eq!(Command::decode(&command.encode()), Ok(*command), "a command reads back");
+        assert_eq!(Command::decode(&command.encode()), Ok(*command), "command does not round-trip");
         if body(command) == DecodeOutcome::Refused {
             outcome = DecodeOutcome::Refused;
         }
     }
     let is_admitted = check_entry_data(input, FEATURE_LEVEL).is_ok();
-    assert!(!is_admitted || outcome == DecodeOutcome::Accepted, "what enters a log can be decoded");
-    // At an earlier level, commands that are newer than it are not admitted.
+    assert!(!is_admitted || outcome == DecodeOutcome::Accepted, "admitted an entry that does not decode");
+    // An entry at an earlier feature level may decode and still be rejected for containing newer commands.
     let is_of_today = entry.feature_level == FEATURE_LEVEL && entry.time_ns >> 63 == 0;
     assert!(
         is_admitted || !is_of_today || outcome == DecodeOutcome::Refused,
-        "and the other way round"
+        "rejected an entry that decodes"
     );
     outcome
 }

@@ -12,7 +12,7 @@ pub(crate) fn page_token(input: &[u8]) -> DecodeOutcome {
     match edge::open(CLUSTER, input) {
         Some(sealed) => {
             assert!(input.len() <= PAGE_TOKEN_BYTES_MAX, "tokens are bounded");
-            assert_eq!(sealed, input, "two tokens of one place are accepted");
+            assert_eq!(sealed, input, "page token encoding is not canonical");
             DecodeOutcome::Accepted
         }
         None => DecodeOutcome::Refused,

@@ -16,13 +16,13 @@ pub(crate) fn block_header(input: &[u8]) -> DecodeOutcome {
     canonical(input, BlockHeader::decode, |header| header.encode().to_vec())
 }
 
-/// A proof that a key has a record, or none. Also verified, against an impossible root.
+/// An inclusion or exclusion proof for a key. Also checks that it fails against an arbitrary root.
 pub(crate) fn key_proof(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, KeyProof::decode, KeyProof::encode);
     if let Ok(proof) = KeyProof::decode(input) {
         for key in [proof.leaf_key.as_slice(), &[0], &[1, b'k'], &[]] {
             let checked = proof.verify(&Digest([7; 32]), key);
-            assert!(checked.is_err(), "no bytes hash to a root that was made up");
+            assert!(checked.is_err(), "proof verified against an arbitrary root");
         }
     }
     outcome
@@ -45,11 +45,11 @@ pub(crate) fn list_proof(input: &[u8]) -> DecodeOutcome {
     if let Ok(items) = check.accept(&proof) {
         assert!(items.is_sorted_by(|left, right| left.key < right.key), "items ascend");
         assert!(items.iter().all(|item| item.key.starts_with(prefix)), "items are of the list");
-        assert_eq!(check.kept_key(), items.last().map(|item| &item.key[..]), "the last is kept");
-        assert!(check.accept(&proof).is_err(), "no answer is its own next page");
+        assert_eq!(check.kept_key(), items.last().map(|item| &item.key[..]), "the last key is the cursor");
+        assert!(check.accept(&proof).is_err(), "a page was accepted as its own successor");
     }
     let mut elsewhere = ListCheck::new(Digest([7; 32]), prefix, 0).expect("a legal prefix");
-    assert!(elsewhere.accept(&proof).is_err(), "no bytes hash to a root that was made up");
+    assert!(elsewhere.accept(&proof).is_err(), "proof verified against an arbitrary root");
     outcome
 }
 
@@ -58,7 +58,7 @@ fn origin() -> Origin {
     Origin { domain: "test.ledger".to_owned(), vault: VaultRef::new(7, 9), log_epoch: 0 }
 }
 
-/// An answer to a read. Also verified, for the keys that it contains.
+/// A verified read response. Also verifies it for the keys that it contains.
 pub(crate) fn verified_read(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, VerifiedRead::decode, VerifiedRead::encode);
     if let Ok(read) = VerifiedRead::decode(input) {
@@ -82,7 +82,8 @@ pub(crate) fn verified_read(input: &[u8]) -> DecodeOutcome {
     outcome
 }
 
-/// The first answer to a list, or a later page. A first answer is also verified under prefixes of its own leaves.
+/// The first response of a verified list, or a later page. A first response is also verified under prefixes of its own
+/// leaves.
 pub(crate) fn verified_list(input: &[u8]) -> DecodeOutcome {
     if let Ok(page) = ListPage::decode(input) {
         assert_eq!(page.encode(), input, "one list page has one encoding");
@@ -130,7 +131,7 @@ pub(crate) fn receipt(input: &[u8]) -> DecodeOutcome {
     outcome
 }
 
-/// Rows of a state tree in which every page is the input, without leaves.
+/// A tree store that returns the input for every page and has no leaves.
 struct OnePage<'a> {
     page: &'a [u8],
     pages_read: Cell<u32>,

@@ -1,7 +1,7 @@
 //! Raft messages from another node, received by replicas of a running shard.
 //!
-//! Owns three nodes in one thread, with in-memory disks. One of them receives the input as if a member of the shard had
-//! sent it: whatever the input contains, the replica must keep working.
+//! Runs three nodes in one thread, with in-memory disks. One of them receives the input as if a member of the shard had
+//! sent it. The replica must keep working whatever the input contains.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -137,9 +137,9 @@ impl Cluster {
                 }
             }
             while let Some(OutMessage { node, message, .. }) = self.network.pop_front() {
-                // The first replica of each node has the node's number.
+                // A node's first replica has the same ID as the node.
                 let from = NodeId(message.from.0);
-                // A forged membership change may name others.
+                // A forged membership change may name unknown nodes.
                 if (1..=NODES).contains(&node.0) {
                     self.report(node.0, Input::Message { from, message });
                 }
@@ -159,7 +159,7 @@ impl Cluster {
         self.run_until_idle();
     }
 
-    /// A cluster that node 1 leads, with a few committed entries.
+    /// A cluster with node 1 as its leader and a few committed entries.
     fn led_by_1() -> Cluster {
         let mut cluster = Cluster::new();
         cluster.run_until_idle();

@@ -34,7 +34,7 @@ pub(crate) fn rows(input: &[u8]) -> DecodeOutcome {
 fn body(value: &[u8]) -> DecodeOutcome {
     let Ok(transactions) = decode_body(value) else { return DecodeOutcome::Refused };
     let owned: Vec<Vec<u8>> = transactions.iter().map(|bytes| bytes.to_vec()).collect();
-    assert_eq!(encode_body(&owned), value, "two encodings of one body are accepted");
+    assert_eq!(encode_body(&owned), value, "accepted a non-canonical block body encoding");
     DecodeOutcome::Accepted
 }
 
@@ -45,7 +45,7 @@ fn keys(key: &[u8]) -> DecodeOutcome {
     assert!(shard.is_none() || vault.is_none(), "a key is of one kind");
     if let Some(index) = raft_entry_index(key) {
         let shard = key[..8].try_into().map(u64::from_be_bytes).expect("eight bytes");
-        assert_eq!(raft_entry_key(ShardId(shard), index), key, "a key has one form");
+        assert_eq!(raft_entry_key(ShardId(shard), index), key, "key encoding is not canonical");
     }
     let _ = (split_latest(key), split_history_key(key));
     assert_ne!(block_body_key(VaultRef::new(1, 1), 1), Vec::<u8>::new());
@@ -59,6 +59,6 @@ fn keys(key: &[u8]) -> DecodeOutcome {
 pub(crate) fn state_key(input: &[u8]) -> DecodeOutcome {
     let Some(key) = StateKey::from_bytes(input) else { return DecodeOutcome::Refused };
     assert_eq!(key.as_bytes(), input, "a key is its bytes");
-    assert_eq!(StateKey::from_bytes(key.as_bytes()).as_ref(), Some(&key), "a key reads back");
+    assert_eq!(StateKey::from_bytes(key.as_bytes()).as_ref(), Some(&key), "key does not round-trip");
     DecodeOutcome::Accepted
 }

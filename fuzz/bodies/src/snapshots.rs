@@ -20,7 +20,7 @@ pub(crate) fn records(input: &[u8]) -> DecodeOutcome {
     let len = input.len() as u64;
     let outcome = read_records(input, len);
     for other in [len.saturating_sub(1), len + 1].into_iter().filter(|other| *other != len) {
-        assert_eq!(read_records(input, other), DecodeOutcome::Refused, "its length is another one");
+        assert_eq!(read_records(input, other), DecodeOutcome::Refused, "accepted a file with the wrong length");
     }
     outcome
 }
@@ -39,7 +39,7 @@ fn read_records(input: &[u8], len: u64) -> DecodeOutcome {
                 written.extend([key, value].concat());
             }
             Ok(None) => {
-                assert_eq!(written, input, "two encodings of one record are accepted");
+                assert_eq!(written, input, "accepted a non-canonical record encoding");
                 return DecodeOutcome::Accepted;
             }
             Err(KeyValueFault::Framing) => return DecodeOutcome::Refused,

@@ -46,13 +46,13 @@ pub(crate) fn sample_signers() -> Vec<KnownSigner> {
     bundle.voters.iter().map(signer).collect()
 }
 
-/// A genesis as exchanged between founders.
+/// A genesis as exchanged between the initial members during bootstrap.
 pub(crate) fn genesis(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, GenesisPromise::decode, GenesisPromise::encode);
     if let Ok(genesis) = GenesisPromise::decode(input) {
         let numbers = genesis.numbered().map(|(node, _, founder)| (Some(node), founder.store));
         for (node, store) in numbers {
-            assert_eq!(genesis.node_of(store), node, "a founder is known by its store");
+            assert_eq!(genesis.node_of(store), node, "an initial member is identified by its store ID");
         }
     }
     outcome
@@ -62,7 +62,7 @@ pub(crate) fn trust_bundle(input: &[u8]) -> DecodeOutcome {
     let outcome = canonical(input, TrustBundle::decode, TrustBundle::encode);
     if let Ok(bundle) = TrustBundle::decode(input) {
         for voters in [0, 1, 5, usize::MAX] {
-            assert!(bundle.required(voters) >= 1, "nothing is believed unsigned");
+            assert!(bundle.required(voters) >= 1, "a bundle must require at least one signature");
         }
         let origin =
             Origin { domain: bundle.domain.clone(), vault: VaultRef::SYSTEM, log_epoch: 0 };
@@ -70,7 +70,7 @@ pub(crate) fn trust_bundle(input: &[u8]) -> DecodeOutcome {
         let unsigned = SignedNote::new(&checkpoint, Vec::new());
         for times in [0, 1_900_000_000, u64::MAX].map(TimeRule::Now) {
             let counted = bundle.count(&unsigned, &[bundle.system_voters()], times);
-            assert!(counted.is_err(), "nothing is believed unsigned");
+            assert!(counted.is_err(), "accepted an unsigned checkpoint");
         }
         let _ = sample_bundle().is_lowered_by(&bundle);
         let _ = bundle.is_lowered_by(&sample_bundle());

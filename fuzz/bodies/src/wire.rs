@@ -1,7 +1,6 @@
 //! Messages on the wire: client requests, responses that clients read, and frames between nodes.
 //!
-//! Protobuf has many encodings of one message, so nothing is canonical here; but decoding, encoding and decoding again
-//! loses nothing.
+//! Protobuf has no canonical encoding, so these targets check only that a decoded message round-trips.
 
 use std::fmt::Debug;
 
@@ -19,7 +18,7 @@ fn read<M: Message + Default + PartialEq + Debug>(input: &[u8]) -> Option<M> {
     let message = M::decode(input).ok()?;
     let written = message.encode_to_vec();
     assert_eq!(written.len(), message.encoded_len(), "a message knows its length");
-    assert_eq!(M::decode(written.as_slice()).as_ref(), Ok(&message), "a message reads back");
+    assert_eq!(M::decode(written.as_slice()).as_ref(), Ok(&message), "message does not round-trip");
     Some(message)
 }
 
@@ -27,7 +26,7 @@ fn outcome<T>(result: Result<T, ConvertError>) -> DecodeOutcome {
     match result {
         Ok(_) => DecodeOutcome::Accepted,
         Err(error) => {
-            assert!(!error.to_string().is_empty(), "an error says something");
+            assert!(!error.to_string().is_empty(), "error message is empty");
             assert!(!error.field().is_empty(), "an error names a field");
             DecodeOutcome::Refused
         }
@@ -55,7 +54,7 @@ fn write_request(wire: v1::WriteRequest) -> DecodeOutcome {
     let input = WriteInput::try_from(wire);
     if let Ok(input) = &input {
         let again = WriteInput::try_from(v1::WriteRequest::from(input.clone()));
-        assert_eq!(again.as_ref(), Ok(input), "a write survives the wire");
+        assert_eq!(again.as_ref(), Ok(input), "write does not round-trip");
     }
     outcome(input)
 }
@@ -71,7 +70,7 @@ fn verified_get_request(wire: v1::VerifiedGetRequest) -> DecodeOutcome {
     for key in keys.iter().flatten() {
         let shown = reads::wire_verified_key(key).expect("a key of a client can be shown");
         let again = reads::verified_keys(&[shown]);
-        assert_eq!(again.as_deref(), Ok(std::slice::from_ref(key)), "a key survives the wire");
+        assert_eq!(again.as_deref(), Ok(std::slice::from_ref(key)), "key does not round-trip");
     }
     outcome(keys)
 }
@@ -105,7 +104,7 @@ fn hello(wire: internal::HelloRequest) -> DecodeOutcome {
     let Some(identity) = &wire.identity else { return DecodeOutcome::Refused };
     let cluster = peers::cluster("cluster_id", &identity.cluster_id);
     if let Ok(cluster) = &cluster {
-        assert_eq!(peers::wire_cluster(*cluster), identity.cluster_id, "a cluster's id survives");
+        assert_eq!(peers::wire_cluster(*cluster), identity.cluster_id, "cluster ID does not round-trip");
     }
     let store = peers::store("store_id", &identity.store_id);
     outcome(cluster.and(store).and(peers::lane(wire.lane)))
@@ -114,7 +113,7 @@ fn hello(wire: internal::HelloRequest) -> DecodeOutcome {
 fn fetch(wire: internal::FetchRequest) -> DecodeOutcome {
     let fetch = FetchInput::try_from(wire.clone());
     if let Ok(fetch) = &fetch {
-        assert_eq!(internal::FetchRequest::from(*fetch), wire, "a question survives the wire");
+        assert_eq!(internal::FetchRequest::from(*fetch), wire, "fetch request does not round-trip");
     }
     outcome(fetch)
 }
@@ -122,7 +121,7 @@ fn fetch(wire: internal::FetchRequest) -> DecodeOutcome {
 fn piece(wire: internal::Chunk) -> DecodeOutcome {
     let piece = Piece::try_from(wire.clone());
     if let Ok(piece) = &piece {
-        assert_eq!(internal::Chunk::from(piece.clone()), wire, "a piece survives the wire");
+        assert_eq!(internal::Chunk::from(piece.clone()), wire, "chunk does not round-trip");
     }
     outcome(piece)
 }
@@ -154,7 +153,7 @@ pub(crate) fn message_elements(input: &[u8]) -> DecodeOutcome {
 fn counted<M: Message + Default + BoundedMessage>(message: &[u8]) -> DecodeOutcome {
     let counted = count_elements(M::SHAPE, message, M::ELEMENTS_MAX);
     if let Err(ElementError::TooMany { .. }) = counted {
-        // Not decoded, which is the purpose of the count.
+        // Skip decoding: the count exists to avoid decoding such messages.
         return DecodeOutcome::Refused;
     }
     match (counted, M::decode(message)) {
@@ -164,7 +163,7 @@ fn counted<M: Message + Default + BoundedMessage>(message: &[u8]) -> DecodeOutco
             DecodeOutcome::Accepted
         }
         (Err(_), Ok(_)) => {
-            assert!(message.iter().any(|byte| byte & 7 == 3), "only groups are refused");
+            assert!(message.iter().any(|byte| byte & 7 == 3), "only protobuf groups are rejected");
             DecodeOutcome::Refused
         }
         _ => DecodeOutcome::Refused,

@@ -1,9 +1,9 @@
-//! Every file of the corpora, unchanged and with systematic damage, without a fuzzer.
+//! Replays every corpus file, unchanged and with systematic mutations, without a fuzzer.
 //!
-//! One test binary with a counting allocator: the memory that a decoder needs for an input is bounded, whatever the
-//! input claims. `CORPUS_TARGET` names one target whose files are damaged.
+//! A counting allocator checks that a decoder's memory use is bounded, whatever lengths the input claims. Set
+//! `CORPUS_TARGET` to mutate the files of only one target.
 //!
-//! The files are what earlier encoders wrote and what the fuzzer found. They are never written again.
+//! The files are the output of earlier encoders and the fuzzer's findings. They are never regenerated.
 
 #[path = "replay/damage.rs"]
 mod damage;
@@ -53,7 +53,7 @@ fn files(target: &Target) -> BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-/// Runs an input. Errors name the violation: of a property, or of the memory limit.
+/// Runs one input. The error describes the violated property or memory limit.
 fn run(target: &Target, of: &str, input: &[u8]) -> Result<DecodeOutcome, String> {
     ALLOCATOR.reset_peak_usage();
     let before = ALLOCATOR.current_usage();
@@ -67,7 +67,7 @@ fn run(target: &Target, of: &str, input: &[u8]) -> Result<DecodeOutcome, String>
 }
 
 #[test]
-fn every_file_of_the_corpora_keeps_the_properties() {
+fn corpus_files_satisfy_properties() {
     let _alone = alone();
     let mut bytes = 0;
     for target in TARGETS {
@@ -81,15 +81,15 @@ fn every_file_of_the_corpora_keeps_the_properties() {
             }
         }
         println!("{}: {accepted} accepted, {refused} refused", target.name);
-        assert!(accepted > 0, "{}: the fuzzer begins with something good", target.name);
+        assert!(accepted > 0, "{}: the corpus has no valid input", target.name);
         let is_known = !WITHOUT_VECTORS.contains(&target.name) || refused == 0;
-        assert!(is_known, "{}: bytes that are stored somewhere are refused now", target.name);
+        assert!(is_known, "{}: a previously stored encoding is now rejected", target.name);
     }
     assert!(bytes <= CORPUS_BYTES_MAX, "{bytes} bytes of corpora");
 }
 
 #[test]
-fn damaged_files_keep_the_properties() {
+fn corpus_mutations_satisfy_properties() {
     let _alone = alone();
     let mut broken = Vec::new();
     let only = std::env::var("CORPUS_TARGET").ok();
@@ -109,11 +109,11 @@ fn damaged_files_keep_the_properties() {
         assert!(tried > 100, "{}: {tried} damaged inputs", target.name);
     }
     let shown = broken.iter().take(20).map(|what| format!("\n{what}")).collect::<String>();
-    assert!(broken.is_empty(), "{} damaged inputs break something:{shown}", broken.len());
+    assert!(broken.is_empty(), "{} mutated inputs violate a property:{shown}", broken.len());
 }
 
 #[test]
-fn every_target_has_a_fuzz_target_and_a_corpus_and_nothing_else_has() {
+fn corpus_directories_and_binaries_match_targets() {
     let names: Vec<String> = TARGETS.iter().map(|target| target.name.to_owned()).collect();
     assert!(names.is_sorted(), "targets are listed by name");
     let listed = fs::read_dir(corpus()).expect("the directory is there");
@@ -132,29 +132,29 @@ fn every_target_has_a_fuzz_target_and_a_corpus_and_nothing_else_has() {
 }
 
 #[test]
-fn raft_messages_with_numbers_at_their_ends_keep_the_properties() {
+fn raft_messages_with_boundary_values_satisfy_properties() {
     let _alone = alone();
     let target = TARGETS.iter().find(|target| target.name == "raft_messages").expect("a target");
     let mut broken = Vec::new();
     for input in ends::messages(1, 3000) {
-        broken.extend(run(target, "a drawn message", &input).err());
+        broken.extend(run(target, "a generated message", &input).err());
     }
     let shown = broken.iter().take(10).map(|what| format!("\n{what}")).collect::<String>();
-    assert!(broken.is_empty(), "{} messages break something:{shown}", broken.len());
+    assert!(broken.is_empty(), "{} messages violate a property:{shown}", broken.len());
 }
 
 #[test]
-fn random_command_sequences_keep_the_properties() {
+fn command_sequences_satisfy_properties() {
     let _alone = alone();
     let target = TARGETS.iter().find(|target| target.name == "command_sequence").expect("a target");
     for input in ends::choices(1, 300) {
-        run(target, "a drawn sequence", &input).unwrap_or_else(|broken| panic!("{broken}"));
+        run(target, "a generated sequence", &input).unwrap_or_else(|broken| panic!("{broken}"));
     }
 }
 
 /// Tests the checks themselves: a target that panics and one that allocates too much are both detected.
 #[test]
-fn bad_decoders_are_caught() {
+fn harness_detects_panics_and_excessive_allocation() {
     let _alone = alone();
     let caught = |run_body: fn(&[u8]) -> DecodeOutcome| {
         let target = Target { name: "bad", run: run_body };

@@ -1,5 +1,5 @@
-//! All attacks at once on every node, beside an honest client: briefly in `make test-all`, and for as long as wanted
-//! with `cargo xtask hostile`.
+//! Runs all attacks concurrently against every node while an honest client works. `make test-all` runs them briefly,
+//! and `cargo xtask hostile` for any duration.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -36,19 +36,19 @@ const SETTINGS: [(&str, &str); 3] = [
     ("LEDGER_CONNECTIONS_MAX", "400"),
     ("LEDGER_CLIENT_SHARE_PERCENT", "60"),
 ];
-/// Connections of a crowd: more than one address may open.
+/// Connections in a flood: more than the limit per address.
 const CROWD: usize = 300;
-/// Requests of an attack on one connection.
+/// Requests per connection in an attack.
 const REQUESTS: usize = 50;
-/// The same for attacks that mostly cost computing time: the nodes share a small machine with the attackers.
+/// Requests per connection in CPU-bound attacks. Fewer, because the nodes share a small machine with the attackers.
 const FEW: usize = 10;
 const HOLD_TIME: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long the test waits for the next attack that counts, however slow the machine is.
+/// Timeout for any further attack to complete. Generous, so that slow machines pass.
 const STANDSTILL_MAX: Duration = Duration::from_secs(180);
 /// How long the honest client's latency is measured.
 const ROUNDS: Duration = Duration::from_secs(20);
-/// Time after which the attacks must have no effect any more.
+/// Time allowed for the nodes to recover after the attacks.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 /// Environment variable with the duration of the long test.
 const MINUTES_VARIABLE: &str = "LEDGER_HOSTILE_MINUTES";
@@ -57,11 +57,11 @@ const MINUTES_VARIABLE: &str = "LEDGER_HOSTILE_MINUTES";
 struct Victim {
     grpc: SocketAddr,
     http: SocketAddr,
-    /// Requests with large answers, and their methods.
+    /// Methods and requests that produce large responses.
     greedy: Arc<Vec<(&'static str, Vec<u8>)>>,
-    /// A write, always the same, as it is sent.
+    /// An encoded write request.
     write: Bytes,
-    /// An address that a node contacts only if it believes an unknown peer.
+    /// An address that a node dials only if it trusts an unknown peer.
     trap: SocketAddr,
 }
 
@@ -91,7 +91,7 @@ const ATTACKS: [Attack; 9] = [
 ];
 
 impl Attack {
-    /// Executes the attack once. Fails if the node ended it.
+    /// Executes the attack once. Fails if the node cut it short.
     async fn run(self, on: &Victim, packed: &Bytes) -> Result<(), Broken> {
         match self {
             Attack::Bombs => {
@@ -105,7 +105,7 @@ impl Attack {
                 let path = "/ledger.v1.WriteService/Write";
                 let mut held = HeldBodies::open(on.grpc, path, REQUESTS).await?;
                 let waiting = async { while held.ended.join_next().await.is_some() {} };
-                // Accepted requests stay for longer than this.
+                // Admitted requests stay open for longer than this.
                 let _ = timeout(HOLD_TIME, waiting).await;
             }
             Attack::UnreadAnswers => {
@@ -143,13 +143,14 @@ impl Attack {
     }
 }
 
-/// Asks for the registration of a new node. Most are refused: few may join at once, and only through the leader.
+/// Tries to register a new node. Most attempts are rejected: concurrent joins are limited, and only the leader accepts
+/// them.
 async fn join_uninvited(on: &Victim) -> Result<(), Broken> {
     let _ = join_as_one_more(&on.grpc.to_string()).await?;
     Ok(())
 }
 
-/// Asks about vaults that do not exist, and waits until all questions have ended.
+/// Queries vaults that do not exist, and waits for all requests to finish.
 async fn ask_much(on: &Victim) -> Result<(), Broken> {
     let node = Node::from(ELSEWHERE, &on.grpc.to_string());
     let mut asking = ask_about_nothing(&node, &Default::default(), FEW as u64).await?;
@@ -157,32 +158,32 @@ async fn ask_much(on: &Victim) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Talks like nodes that are missing from `_system`, and want an answer at the address of the trap.
+/// Poses as nodes that are missing from `_system` and that advertise the trap address.
 async fn name_addresses(on: &Victim) -> Result<(), Broken> {
     let (to, mut streams) = (on.grpc.to_string(), Vec::new());
     let probed = try_probe(&to).await?;
     for _ in 0..FEW {
         let mut peer = unknown_peers::Attacker::of(&probed, &on.trap.to_string());
-        // The node asks others about each new ID.
+        // Each new ID makes the node query its peers.
         peer.identity.node_id = 1_000_000 + u64::from(rand::random::<u32>());
-        // Some connections end early, because the node makes room for the crowds.
+        // Some connections close early, because the node evicts them under the connection flood.
         streams.extend(peer.speak(&to).await);
     }
     if streams.is_empty() {
-        return Err("the node heard no unknown peer".into());
+        return Err("the node accepted no stream from an unknown peer".into());
     }
     tokio::time::sleep(HOLD_TIME).await;
     Ok(())
 }
 
-/// Sends writes that claim to be forwarded by a node, which would have counted them for their client.
+/// Sends writes that claim to be forwarded by a node, to bypass the per-client limits.
 async fn pose_as_forwarder(on: &Victim) -> Result<(), Broken> {
     let (attacker, pass) = (Line::open_from(on.grpc, ELSEWHERE).await?, forged_pass());
     let headers = [("ledger-forwarded", "1"), ("ledger-forwarded-by", pass.as_str())];
     let mut ended = JoinSet::new();
     for _ in 0..FEW {
         let (answer, mut body) = attacker.begin("/ledger.v1.WriteService/Write", &headers).await?;
-        // The server may have refused the request already.
+        // The server may have rejected the request already.
         let _ = body.send_data(on.write.clone(), true);
         ended.spawn(status_of(answer));
     }
@@ -192,7 +193,7 @@ async fn pose_as_forwarder(on: &Victim) -> Result<(), Broken> {
     Ok(())
 }
 
-/// All attacks on all nodes; ends when dropped.
+/// All attacks running against all nodes. They stop when this is dropped.
 struct Siege {
     _attackers: JoinSet<()>,
     /// Number of completed attacks, by node.
@@ -216,8 +217,8 @@ impl Siege {
         self.done.iter().map(|count| count.load(Ordering::Relaxed)).collect()
     }
 
-    /// Waits until every attack was made on every node. Only a standstill fails, because a slow machine may take minutes.
-    /// The wait is bounded, because only the first attack of each kind counts.
+    /// Waits until every attack has completed on every node. Fails only if progress stalls, because a slow machine may
+    /// take minutes. The wait is bounded, because only the first completion of each attack counts as progress.
     async fn wait(&self, besieged: &Besieged) {
         let (mut counted, mut since) = (0, Instant::now());
         while counted < self.done.len() {
@@ -228,14 +229,14 @@ impl Siege {
             if now > counted {
                 (counted, since) = (now, Instant::now());
             }
-            assert!(since.elapsed() < STANDSTILL_MAX, "attacks do not get through: {counts:?}");
+            assert!(since.elapsed() < STANDSTILL_MAX, "attacks are making no progress: {counts:?}");
         }
     }
 }
 
 async fn repeat(attack: Attack, victim: Victim, packed: Bytes, count: Arc<AtomicUsize>) {
     loop {
-        // One that the node ended does not count.
+        // An attack that the node cut short does not count.
         if attack.run(&victim, &packed).await.is_ok() {
             count.fetch_add(1, Ordering::Relaxed);
         }
@@ -250,7 +251,7 @@ struct Besieged {
     victims: Vec<Victim>,
     begun: Instant,
     peaks: Vec<u64>,
-    /// Where unknown peers claim to be.
+    /// Listens on the address that unknown peers advertise.
     trap: TcpListener,
 }
 
@@ -302,7 +303,7 @@ impl Besieged {
         late
     }
 
-    /// The nodes that report not ready. Slow ones are asked again.
+    /// The nodes that report not ready. A probe that times out is not counted.
     async fn not_ready_now(&self) -> BTreeSet<String> {
         let mut not_ready = BTreeSet::new();
         for server in &self.cluster.servers {
@@ -322,16 +323,15 @@ impl Besieged {
         assert!(not_ready.is_empty(), "not ready: {not_ready:?}");
     }
 
-    /// What the attacks did to each node. All nodes must be ready by now, and none may have gone where an unknown peer
-    /// sent it.
+    /// Collects the effect of the attacks on each node. Asserts that all nodes are ready and that none dialed the trap.
     async fn results(&self) -> Vec<NodeResult> {
         self.cluster.assert_ready().await;
         let dialled = self.trap.accept().map_err(|error| error.kind());
-        assert!(matches!(dialled, Err(ErrorKind::WouldBlock)), "somebody came: {dialled:?}");
+        assert!(matches!(dialled, Err(ErrorKind::WouldBlock)), "a node dialed the trap: {dialled:?}");
         let mut results = Vec::new();
         for (server, &peak_before) in self.cluster.servers.iter().zip(&self.peaks) {
             let run_time_min = self.begun.elapsed();
-            let uptime = eventually("a node tells how long it runs", async || {
+            let uptime = eventually("the node reports its uptime", async || {
                 let (_, text) =
                     server.http_get("/metrics").await.map_err(|error| error.to_string())?;
                 metric(&text, "ledger_uptime_seconds").ok_or(text)
@@ -376,7 +376,7 @@ async fn soak() {
     tokio::time::sleep(RECOVERY_TIME).await;
     let after = besieged.p99("ten seconds after them", tokio::time::sleep(ROUNDS)).await;
     let (latencies, nodes) = (Latencies { quiet, during, after }, besieged.results().await);
-    // Before the checks, so that a run that fails has its row too.
+    // Print the result row before the checks, so that a failed run has one too.
     eprintln!("{}", row(&minutes, latencies, &nodes, &not_ready));
     assert_unharmed(&nodes, &not_ready, GROWTH_MAX);
     latencies.assert_recovered();

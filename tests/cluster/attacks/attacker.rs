@@ -1,6 +1,6 @@
-//! Hostile clients: what they send, what they never send, and what they never read.
+//! Hostile clients built on raw HTTP/2 and TCP. They send malicious messages, withhold data, or never read responses.
 //!
-//! Owns raw HTTP/2 and TCP connections. Reusable: an attack runs until its value is dropped.
+//! An attack lasts until its value is dropped.
 
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -23,23 +23,23 @@ pub(crate) const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\
 pub(crate) const HALF_A_PROBE: &[u8] = b"GET /metrics HTTP/1.1\r\nx:";
 /// Source address of attacks. All of 127.0.0.0/8 is this machine.
 pub(crate) const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 66);
-/// Timeout for an answer that must come.
+/// Timeout for an expected response.
 pub(crate) const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Why an attack ended early: for example, the server closed the connection.
 pub(crate) type Broken = Box<dyn std::error::Error + Send + Sync>;
 
 impl Line {
-    /// Sends one compressed message and returns the status of the answer.
+    /// Sends one compressed message and returns the response status.
     pub(crate) async fn send_packed(&self, path: &str, packed: Bytes) -> Result<Status, Broken> {
         let (answer, mut body) = self.begin(path, &[("grpc-encoding", "gzip")]).await?;
-        // The server may have refused the request already.
+        // The server may have rejected the request already.
         let _ = body.send_data(packed, true);
         status_of(answer).await
     }
 }
 
-/// The final status of a request. Fails if the connection broke or no answer came.
+/// The final status of a request. Fails if the connection broke or the response timed out.
 pub(crate) async fn status_of(answer: ResponseFuture) -> Result<Status, Broken> {
     let (head, body) = tokio::time::timeout(ANSWER_TIME_MAX, answer).await??.into_parts();
     match Status::from_header_map(&head.headers) {
@@ -48,11 +48,11 @@ pub(crate) async fn status_of(answer: ResponseFuture) -> Result<Status, Broken> 
     }
 }
 
-/// Reads the rest of an answer and returns its status. Unread answers on the same connection may hold all of its flow
-/// control window; drop them first.
+/// Reads the rest of a response and returns its status. Unread responses on the same connection may occupy its whole
+/// flow-control window; drop them first.
 pub(crate) async fn end_of(mut body: RecvStream) -> Result<Status, Broken> {
     let status = tokio::time::timeout(ANSWER_TIME_MAX, rest_of(&mut body)).await??;
-    Ok(status.ok_or("the answer ends without a status")?)
+    Ok(status.ok_or("the response ended without a status")?)
 }
 
 /// A message with a few kilobytes compressed and millions of elements uncompressed: `field` repeated, each time empty.
@@ -68,14 +68,14 @@ pub(crate) fn bomb(field: u8) -> Bytes {
     frame.freeze()
 }
 
-/// What a node adds to requests that it forwards, made up: it never expires, and nobody has signed it.
+/// A forged forwarding token that never expires and has an invalid signature.
 pub(crate) fn forged_pass() -> String {
     format!("1.1.{}.{}", u64::MAX, "A".repeat(86))
 }
 
 /// Requests of the maximum size that lack their last byte.
 pub(crate) struct HeldBodies {
-    /// The statuses with which the server ended them, in order of arrival.
+    /// The statuses with which the server terminated them, in order of arrival.
     pub(crate) ended: JoinSet<Result<Status, Broken>>,
     _bodies: Vec<SendStream<Bytes>>,
     _line: Line,
@@ -104,9 +104,9 @@ impl HeldBodies {
     }
 }
 
-/// Answers that are requested and never read.
+/// Requests whose responses are never read.
 pub(crate) struct UnreadAnswers {
-    /// Answers that have started.
+    /// Response bodies that have started to arrive.
     pub(crate) bodies: Vec<RecvStream>,
     pub(crate) refused: Vec<Status>,
     _line: Line,
@@ -135,7 +135,7 @@ impl UnreadAnswers {
     }
 }
 
-/// Open connections that send almost nothing.
+/// A flood of open connections that send almost nothing.
 pub(crate) struct Crowd {
     _connections: Vec<TcpStream>,
 }

@@ -7,10 +7,10 @@ use tokio::task::JoinHandle;
 
 use super::super::harness::*;
 
-/// A short attack may end before the client has done this many rounds; it then finishes them.
+/// Minimum number of rounds. The client completes them even if the attack ends earlier.
 const ROUNDS_MIN: usize = 10;
 
-/// Writes and reads, each time over a new connection, until it is finished.
+/// Writes and reads in a loop, over a new connection each round, until it is stopped.
 pub(crate) struct HonestClient {
     is_over: Arc<AtomicBool>,
     working: JoinHandle<Vec<Duration>>,
@@ -44,7 +44,7 @@ impl HonestClient {
         self.working.await.unwrap()
     }
 
-    /// Asserts that nothing failed and that hardly any round took longer than `most`.
+    /// Asserts that no request failed and that the p95 latency is below `most`.
     pub(crate) async fn assert_served(self, most: Duration) {
         let times = self.finish().await;
         let late = times[times.len() * 95 / 100];

@@ -1,6 +1,6 @@
-//! What the attacks did to the nodes, and to an honest client.
+//! Evaluates the effect of the attacks on the nodes and on an honest client.
 //!
-//! Owns the limits that a run must keep, and its row in `sim/FINDINGS.md`. Measures nothing.
+//! Defines the pass criteria of a run, and formats its row for `sim/FINDINGS.md`.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -15,17 +15,17 @@ const TIME_FLOOR: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug)]
 pub(crate) struct NodeResult {
     pub(crate) name: String,
-    /// Peak memory until the attacks began, and until now.
+    /// Peak memory before the attacks; `peak` is the value afterwards.
     pub(crate) peak_before: u64,
     pub(crate) peak: u64,
     pub(crate) is_restarted: bool,
 }
 
-/// Asserts that no node used more additional memory than this, reported not ready, or started again.
+/// Asserts that no node's peak memory grew by `growth_max` or more, and that none became unready or restarted.
 pub(crate) fn assert_unharmed(nodes: &[NodeResult], not_ready: &BTreeSet<String>, growth_max: u64) {
     assert!(not_ready.is_empty(), "not ready during the attacks: {not_ready:?}");
     for node in nodes {
-        assert!(!node.is_restarted, "it has started again: {node:?}");
+        assert!(!node.is_restarted, "node restarted: {node:?}");
         let grown = node.peak.saturating_sub(node.peak_before);
         assert!(grown < growth_max, "node {} grew by {} MiB", node.name, grown / MIB);
     }
@@ -36,18 +36,18 @@ pub(crate) fn assert_unharmed(nodes: &[NodeResult], not_ready: &BTreeSet<String>
 pub(crate) struct Latencies {
     pub(crate) quiet: Duration,
     pub(crate) during: Duration,
-    /// From ten seconds after the attacks on.
+    /// Measured starting ten seconds after the attacks.
     pub(crate) after: Duration,
 }
 
 impl Latencies {
-    /// Asserts that the attacks have no effect any more.
+    /// Asserts that latency has recovered after the attacks.
     pub(crate) fn assert_recovered(&self) {
         assert!(self.after <= 2 * self.quiet.max(TIME_FLOOR), "{self:?}");
     }
 }
 
-/// The row of a run in the table of the latest long runs.
+/// Formats a run as a row of the table of long runs.
 pub(crate) fn row(
     minutes: &str,
     latencies: Latencies,
@@ -72,7 +72,7 @@ pub(crate) fn row(
 }
 
 #[test]
-fn a_run_has_a_row_with_all_that_it_must_show() {
+fn result_row_contains_all_figures() {
     let node = |number: u64, is_restarted| NodeResult {
         name: format!("n{number}"),
         peak_before: 90 * MIB,

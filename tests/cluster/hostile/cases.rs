@@ -1,7 +1,6 @@
-//! Malicious requests for any method, generated from its descriptor alone.
+//! Generates malicious requests for any method from its descriptor alone.
 //!
-//! Owns which values are tried in which field. The same seed gives the same requests; a new method, message or field is
-//! covered without a change here.
+//! Generation is deterministic for a seed. New methods, messages and fields are covered automatically.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -32,11 +31,11 @@ const NO_TEXT: &[u8; 7] = b"\xff\xfe\xc0\x80\xed\xa0\x80";
 /// A request as sent over the wire.
 #[derive(Clone, Debug)]
 pub(crate) struct Case {
-    /// Readable field and value.
+    /// Human-readable description of the field and value.
     pub(crate) what: String,
     /// The framed message.
     pub(crate) body: Bytes,
-    /// It cannot be decoded as this request type.
+    /// The body cannot be decoded as the request type.
     pub(crate) is_malformed: bool,
 }
 
@@ -68,8 +67,8 @@ impl Maker {
             let body = frame(&message.encode_to_vec());
             Case { what, body, is_malformed: false }
         };
-        // A valid request shows that the others get as far. If the method changes more than a vault, it needs a field:
-        // without one it could mean this node.
+        // A valid request shows that the variants reach the handler too. A destructive method gets one only if it has a
+        // field, because an empty request could refer to the node itself.
         let sample = self.sample(request, 0);
         if self.names.is_real || request.fields().len() > 0 {
             cases.push(whole(SOUND.to_owned(), &sample));
@@ -98,14 +97,14 @@ impl Maker {
             cases.iter_mut().for_each(|case| case.is_malformed = false);
         }
         if !self.names.is_real {
-            // A number may be zero once it is cut to its field's size, which leaves an empty request.
+            // A number may become zero when truncated to its field's width, which leaves an empty request.
             cases.retain(|case| case.is_malformed || case.body[..] != [0; 5]);
         }
         cases
     }
 
-    /// Stream requests that are only checked after a first message: each follows a valid one. Each stream has a new ID,
-    /// so that nothing is skipped as a duplicate.
+    /// Stream messages that are validated only after a begin message, each preceded by a valid one. Each stream has a
+    /// new ID, so that nothing is skipped as a duplicate.
     fn after_begin(&mut self, request: &MessageDescriptor) -> Vec<Case> {
         let begin = request.get_field_by_name("begin");
         let Some(oneof) = begin.as_ref().and_then(FieldDescriptor::containing_oneof) else {
@@ -282,19 +281,19 @@ impl Maker {
         huge[1..5].copy_from_slice(&u32::MAX.to_be_bytes());
         let mut cases = vec![
             case("half a frame", whole[..3].to_vec()),
-            case("compressed, and nobody says how", compressed),
-            case("of an unknown compression", unknown),
-            case("shorter than it says", huge),
-            case("only a tag that goes on", frame(&[0xff; 11]).to_vec()),
-            case("a group that never ends", frame(&[0x0b; 64]).to_vec()),
+            case("compressed without an encoding", compressed),
+            case("unknown compression flag", unknown),
+            case("shorter than its length prefix", huge),
+            case("unterminated tag", frame(&[0xff; 11]).to_vec()),
+            case("unterminated group", frame(&[0x0b; 64]).to_vec()),
         ];
         if message.len() > 1 {
             let cut = self.random.random_range(1..message.len());
             let mut short = whole[..5 + cut].to_vec();
-            cases.push(case("cut off on the way", short.clone()));
+            cases.push(case("truncated frame", short.clone()));
             short[1..5].copy_from_slice(&u32::try_from(cut).unwrap().to_be_bytes());
             // The truncated message may be valid.
-            cases.push(Case { is_malformed: false, ..case("cut off before it was sent", short) });
+            cases.push(Case { is_malformed: false, ..case("truncated message", short) });
         }
         cases
     }

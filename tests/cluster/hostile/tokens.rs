@@ -1,4 +1,4 @@
-//! Modified page tokens and cursors of a cluster: all are refused, whatever was changed.
+//! Page tokens and cursors are rejected after any modification.
 
 use ledger_proto::v1::verified_list_request::List;
 
@@ -112,13 +112,13 @@ fn damaged(token: &[u8], is_text: bool) -> Vec<Vec<u8>> {
 }
 
 async fn is_refused(node: &Node, vault: VaultRef, of: &str, token: &[u8]) {
-    let status = page(node, vault, of, token).await.expect_err("it was taken");
+    let status = page(node, vault, of, token).await.expect_err("the token was accepted");
     let expected = (Code::InvalidArgument, "INVALID_PAGE_TOKEN".to_owned());
     assert_eq!(why(&status), expected, "{of:?} of vault {vault}, {token:?}: {status:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_with_anything_changed_is_refused_and_ends_nothing() {
+async fn page_token_is_rejected_after_any_modification() {
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("tokens", 3).await[0];
     cluster.vaults("more", 1).await;
@@ -140,7 +140,7 @@ async fn a_token_with_anything_changed_is_refused_and_ends_nothing() {
         }
         tokens.push((of, token));
     }
-    // Tokens are also refused by other lists, and by the same list of another vault.
+    // Tokens are also rejected by other lists, and by the same list of another vault.
     let other = cluster.vaults("other", 1).await[0];
     for (given_by, token) in &tokens {
         for of in LISTS.into_iter().filter(|of| is_text(of) == is_text(given_by)) {

@@ -1,6 +1,6 @@
-//! A machine that runs pods: a network with a DNS server, and for each pod a root directory and namespaces of its own.
+//! A minimal stand-in for a Kubernetes node: a network with a DNS server, and a root directory and namespaces per pod.
 //!
-//! Must run in a process with its own network and mounts: everything that is made here disappears with them.
+//! It must run in private network and mount namespaces, which clean up everything that it creates.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -19,7 +19,7 @@ use super::manifest::Manifest;
 use crate::cluster::harness::eventually;
 
 const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(10, 78, 0, 1);
-/// What Kubernetes sets in every container.
+/// The default `PATH` in a container.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 type Names = Arc<Mutex<BTreeMap<String, Vec<Ipv4Addr>>>>;
@@ -46,7 +46,7 @@ impl Machine {
         run(&format!("ip link add br0 type bridge && ip addr add {NAME_SERVER}/24 dev br0"));
         run("ip link set br0 up");
         let machine = Machine { folder: tempfile::tempdir().unwrap(), names: Names::default() };
-        // Bound here, so that it answers before the first pod asks.
+        // Bind now, so that the DNS server is up before the first pod starts.
         let socket = std::net::UdpSocket::bind((NAME_SERVER, 53)).unwrap();
         socket.set_nonblocking(true).unwrap();
         tokio::spawn(answer_names(UdpSocket::from_std(socket).unwrap(), machine.names.clone()));
@@ -143,7 +143,7 @@ impl Machine {
         root
     }
 
-    /// Writes the script that becomes the container's process: every command replaces the one before.
+    /// Writes the container's start script. Each stage uses `exec`, so the server ends up with the script's process ID.
     fn start_script(&self, name: &str, root: &Path, manifest: &Manifest) -> PathBuf {
         let (root, volume) = (root.display(), root.with_extension("volume"));
         let [server, tool] = [server_program(), tool_program()].map(Path::display);
@@ -194,7 +194,7 @@ impl Pod {
         &mut self.server
     }
 
-    /// Waits until all probes of the manifest succeed, as the kubelet asks.
+    /// Waits until all probes of the manifest succeed, as the kubelet does.
     pub(super) async fn wait_ready(&mut self, manifest: &Manifest) {
         self.server.wait_ready(READY_TIME_MAX).await.unwrap();
         let host = self.server.spec().http_addr.ip();
@@ -228,7 +228,7 @@ impl Pod {
         }
     }
 
-    /// The same for a command that must succeed.
+    /// Like `try_exec`, but panics if the command fails.
     pub(super) fn exec(&self, line: &str) -> String {
         self.try_exec(line).unwrap_or_else(|error| panic!("{error}"))
     }
@@ -251,17 +251,17 @@ async fn probe(address: SocketAddr, path: &str) -> Result<(), String> {
     if answer.split(' ').nth(1) == Some("200") { Ok(()) } else { Err(answer) }
 }
 
-/// Answers questions for addresses as the cluster's DNS does: all addresses of a headless service.
+/// Serves DNS address queries like the cluster DNS, returning all addresses of a headless service.
 async fn answer_names(socket: UdpSocket, names: Names) {
     let mut packet = [0; 512];
     while let Ok((length, from)) = socket.recv_from(&mut packet).await {
         let answer = answer(&packet[..length], &names.lock().unwrap());
-        // A lost answer is asked for again.
+        // The resolver retries if a response is lost.
         let _ = socket.send_to(&answer, from).await;
     }
 }
 
-/// The answer to one question (RFC 1035, section 4).
+/// Builds the response to one DNS query (RFC 1035, section 4).
 fn answer(question: &[u8], names: &BTreeMap<String, Vec<Ipv4Addr>>) -> Vec<u8> {
     let (mut labels, mut at) = (Vec::new(), 12);
     while question[at] != 0 {
@@ -278,7 +278,7 @@ fn answer(question: &[u8], names: &BTreeMap<String, Vec<Ipv4Addr>>) -> Vec<u8> {
     let mut answer = [&question[..2], &[0x85, 0x80 | code, 0, 1, 0, count, 0, 0, 0, 0]].concat();
     answer.extend(&question[12..end]);
     for address in addresses {
-        // The name of the question, an address, for one second, four bytes.
+        // A pointer to the queried name, type A, class IN, a TTL of one second, and four bytes of data.
         answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4]);
         answer.extend(address.octets());
     }

@@ -1,4 +1,4 @@
-//! What the StatefulSet and the Dockerfile say about a pod.
+//! Reads a pod's configuration from the `StatefulSet` manifest and the Dockerfile.
 
 use ledger_tests::repository_file;
 use serde_norway::Value;
@@ -8,16 +8,16 @@ const DOCKERFILE: &str = "deploy/Dockerfile";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Manifest {
-    /// Name of the stateful set; a pod's name has its ordinal behind it.
+    /// Name of the stateful set. A pod's name is this plus its ordinal.
     pub(super) name: String,
     /// The headless service.
     pub(super) service: String,
     pub(super) namespace: String,
-    /// All services whose pods these are.
+    /// All services that select these pods.
     pub(super) services: Vec<String>,
     pub(super) replicas: usize,
     pub(super) arguments: Vec<String>,
-    /// Of the container; the image's is in `image_environment`.
+    /// The container's environment; the image's is in `image_environment`.
     pub(crate) environment: Vec<(String, String)>,
     /// The `ENV` lines of the image.
     pub(super) image_environment: Vec<(String, String)>,
@@ -31,7 +31,7 @@ pub(crate) struct Manifest {
     pub(super) probes: Vec<(String, u16)>,
 }
 
-/// A file of the repository with one document.
+/// Parses a single-document YAML file of the repository.
 pub(crate) fn document(path: &str) -> Value {
     let text = std::fs::read_to_string(repository_file(path)).unwrap();
     serde_norway::from_str(&text).unwrap()
@@ -42,12 +42,12 @@ pub(crate) fn text(value: &Value) -> String {
         Value::String(text) => text.clone(),
         Value::Number(number) => number.to_string(),
         Value::Bool(flag) => flag.to_string(),
-        other => panic!("no text: {other:?}"),
+        other => panic!("not a scalar: {other:?}"),
     }
 }
 
 pub(crate) fn list(value: &Value) -> &[Value] {
-    value.as_sequence().unwrap_or_else(|| panic!("no list: {value:?}"))
+    value.as_sequence().unwrap_or_else(|| panic!("not a list: {value:?}"))
 }
 
 impl Manifest {
@@ -101,7 +101,7 @@ impl Manifest {
         }
     }
 
-    /// The same with the names that kustomize's `namePrefix` makes.
+    /// Applies kustomize's `namePrefix` to all names.
     pub(super) fn with_prefix(self, prefix: &str) -> Manifest {
         let [name, service] = [&self.name, &self.service].map(|name| format!("{prefix}{name}"));
         let services = self.services.iter().map(|name| format!("{prefix}{name}")).collect();

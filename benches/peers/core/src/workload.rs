@@ -117,7 +117,7 @@ impl Workload {
         requests
     }
 
-    /// Draws a request.
+    /// Generates a random request and its expected reply.
     pub fn next(&self, rng: &mut impl Rng) -> (Request, Expected) {
         let (vault, key) = self.next_key(rng);
         let (action, expected) = match self.mix {

@@ -1,6 +1,6 @@
 //! Fuzzer input read as a series of choices, one byte each. An exhausted input yields the first alternative.
 
-/// The ends of the integer types, and of the ranges that commands accept.
+/// Boundary values of the integer types and of the ranges that commands accept.
 const BOUNDARIES: [u64; 10] = [
     u64::MAX,
     u64::MAX - 1,
@@ -46,7 +46,7 @@ impl<'a> Choices<'a> {
         alternatives[usize::from(self.below(count))]
     }
 
-    /// Mostly `fitting`; otherwise a neighbor of it, or a boundary value.
+    /// Usually `fitting`; otherwise an adjacent or boundary value.
     pub(super) fn near(&mut self, fitting: u64) -> u64 {
         match self.below(16) {
             0..=12 => fitting,
@@ -55,7 +55,7 @@ impl<'a> Choices<'a> {
         }
     }
 
-    /// Mostly a number from `first` to `last`; otherwise as [`Choices::near`].
+    /// Usually a number in `first..=last`; otherwise as [`Choices::near`].
     pub(super) fn within(&mut self, first: u8, last: u8) -> u64 {
         let fitting = first + self.below(last - first + 1);
         self.near(fitting.into())

@@ -21,7 +21,7 @@ pub(super) const START_NS: u64 = 1_700_000_000 * SECOND_NS;
 /// Term and index at which every log begins.
 const FIRST_POSITION: u64 = 5;
 
-/// What the next entries say about their time.
+/// The timestamp and time flags of the next entries.
 pub(super) struct Clock {
     pub time_ns: u64,
     pub is_agreed: bool,
@@ -127,25 +127,25 @@ impl Node {
                 self.applier.written();
                 self.results = output.replies.into_iter().map(|reply| reply.result).collect();
             }
-            // The one fault by design (decision 0057). A leader does not propose such an adoption, so the batch is
-            // taken out of the log again.
+            // The only intentional apply fault (decision 0057). A leader never proposes such an adoption, so remove the
+            // batch from the log.
             Err(ApplyFault::Read(ReadFault::Corrupt { what }))
-                if has_adoption && what.contains("is not here as it was released") =>
+                if has_adoption && what.contains("does not match its released state") =>
             {
                 batch.iter().for_each(|entry| self.last_index[entry.shard.0 as usize] -= 1);
                 self.applier.restart();
             }
-            Err(fault) => panic!("every replica stops: {fault}"),
+            Err(fault) => panic!("apply fault would stop every replica: {fault}"),
         }
     }
 
-    /// Drops everything that is not in the rows.
+    /// Simulates a restart by dropping all in-memory state.
     pub(super) fn restart(&mut self) {
         self.end_batch();
         self.applier.restart();
     }
 
-    /// Closes the vaults of a shard that goes on after the loss of its quorum.
+    /// Simulates quorum recovery of a shard, which closes its vaults.
     pub(super) fn recover_quorum(&mut self, shard: ShardId, log_epoch: u64) {
         self.restart();
         let recovery = QuorumRecovery { shard, replica_id: ReplicaId(1), epoch: 1, log_epoch };

@@ -1,4 +1,4 @@
-//! What must hold for every vault after any sequence of commands.
+//! Invariants that every vault must satisfy after any sequence of commands.
 
 use ledger_proof::SavedBlock;
 use ledger_shard_core::apply::{ApplyConfig, CommandResult};

@@ -1,4 +1,4 @@
-//! Commands of `_system`, over few nodes, shards, namespaces and vaults, so that they meet.
+//! Generates `_system` commands. The sets of nodes, shards, namespaces and vaults are small, so that commands interact.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use ledger_types::{
 use super::choices::Choices;
 use super::node::Node;
 
-/// Founds a cluster of three nodes, with two data shards and a namespace.
+/// Bootstraps a cluster of three nodes, with two data shards and a namespace.
 pub(super) fn bootstrap(node: &mut Node) {
     let (vault, owner_epoch) = (VaultRef::new(1, 0), FIRST_OWNER_EPOCH);
     for command in [
@@ -79,7 +79,7 @@ fn registration(name: u8, store: u8) -> RegisterNode {
     }
 }
 
-/// Makes commands from the entities after the last batch.
+/// Generates commands from the `_system` entities as of the last batch.
 struct Generator<'a, 'input> {
     choices: &'a mut Choices<'input>,
     node: &'a Node,
@@ -99,7 +99,7 @@ impl Generator<'_, '_> {
         ShardId(self.choices.near(fitting))
     }
 
-    /// A shard, and mostly its epoch and one of its replicas.
+    /// A shard, usually with its current epoch and one of its replicas.
     fn replica(&mut self) -> (ShardId, u64, ReplicaId) {
         let shard = self.shard_id();
         let Some(entity) = self.node.entity::<ShardEntity>(&shard_key(shard)) else {
@@ -113,7 +113,7 @@ impl Generator<'_, '_> {
         self.choices.of(&["a", "b", "c", &"n".repeat(NAME_BYTES_MAX)]).to_owned()
     }
 
-    /// A vault, and mostly its shard and owner epoch.
+    /// A vault, usually with its current shard and owner epoch.
     fn vault(&mut self) -> (VaultRef, ShardId, OwnerEpoch) {
         let namespace = self.choices.of(&[1, 1, 1, 2]);
         let vault = VaultRef::new(self.choices.near(namespace), self.choices.within(0, 2));
@@ -264,7 +264,7 @@ impl Generator<'_, '_> {
         }
     }
 
-    /// Gives up some nodes, with a surviving replica for each shard that loses its quorum with them.
+    /// Declares some nodes lost, and picks a surviving replica for each shard that loses its quorum as a result.
     fn recovery(&mut self) -> RecoverQuorum {
         let nodes = self.node_ids();
         let has_quorum = |set: &Vec<NodeId>| {

@@ -59,7 +59,7 @@ pub(super) fn step(choices: &mut Choices<'_>, node: &mut Node) {
     node.propose(shard, Command { kind: kind as u8, vault, owner_epoch, body: &body });
 }
 
-/// Makes commands for one vault, from its state after the last batch.
+/// Generates commands for one vault from its state as of the last batch.
 struct Generator<'a, 'input> {
     choices: &'a mut Choices<'input>,
     node: &'a Node,
@@ -134,7 +134,7 @@ impl Generator<'_, '_> {
         WriteCommand { tx_id: TxId([1; 16]), client, dedup, actor: String::new(), operations }
     }
 
-    /// A client, its deduplication, and a sequence number that is mostly its next one.
+    /// A client ID, its deduplication mode, and a sequence number that is usually its next one.
     fn session(&mut self) -> (String, Dedup, u64) {
         let number = self.choices.below(3);
         let client = "c".repeat([1, 0, CLIENT_ID_BYTES_MAX][usize::from(number)]);

@@ -1,7 +1,7 @@
-//! Damage to an input: one flipped bit in each byte, truncation at every byte, extreme numbers of every width, an extra
-//! byte, and pieces removed and repeated.
+//! Systematic mutations of an input: one flipped bit per byte, truncation at every offset, extreme integers of every
+//! width, an extra byte, and removed or repeated chunks.
 
-/// Targets that check signatures or run a cluster: maximum number of damaged variants per file, evenly selected.
+/// Maximum mutations per file for slow targets, which verify signatures or run a cluster. They are sampled evenly.
 const COSTLY: &[(&str, usize)] = &[
     ("appended_entry", 150),
     ("command_sequence", 10),
@@ -15,7 +15,7 @@ const COSTLY: &[(&str, usize)] = &[
 /// The maximum for all other targets.
 const FORMS_MAX: usize = 1500;
 
-/// Damaged variants of an input, in a fixed order.
+/// Mutations of an input, in a deterministic order.
 pub(crate) fn all(target: &str, input: &[u8]) -> Vec<Vec<u8>> {
     let mut damaged = Vec::new();
     for place in 0..input.len() {
@@ -41,7 +41,7 @@ pub(crate) fn all(target: &str, input: &[u8]) -> Vec<Vec<u8>> {
     tried
 }
 
-/// At most this many variants, evenly spaced. The distance is odd, so that every kind of damage is included.
+/// Samples at most `most` mutations evenly. The stride is odd, so that every kind of mutation is included.
 fn evenly(all: Vec<Vec<u8>>, most: usize) -> Vec<Vec<u8>> {
     let stride = all.len().div_ceil(most).max(1) | 1;
     all.into_iter().step_by(stride).collect()
