@@ -34,7 +34,7 @@ pub(crate) enum Urgency {
     Deferrable,
 }
 
-/// The next thing for the apply thread to do.
+/// The next unit of work for the apply thread.
 pub(crate) enum ApplyWork {
     Batch(CommittedBatch),
     /// Everything that was queued before this job has been handed out.
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
-    /// Room for three entries.
+    /// Fits three entries.
     const QUANTUM_BYTES: u64 = 3500;
 
     struct Fixture {

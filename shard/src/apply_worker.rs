@@ -70,7 +70,7 @@ impl ApplySender {
         self.shared.state.lock().queue.backlog_bytes(shard)
     }
 
-    /// Ends the thread once it has applied what is queued.
+    /// Stops the thread after it has applied all queued entries.
     pub(crate) fn close(&self) {
         self.shared.state.lock().is_closed = true;
         self.shared.has_work.notify_one();
@@ -102,7 +102,7 @@ impl ApplySender {
     }
 }
 
-/// Applies what its [`ApplySender`]s queue, and reports back to the driver.
+/// Applies the work queued by its [`ApplySender`]s and reports progress to the driver.
 pub(crate) struct ApplyWorker {
     shared: Arc<Shared>,
     stage: ApplyStage,

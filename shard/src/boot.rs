@@ -1,7 +1,8 @@
-//! From rows on disk to running replicas, and the first rows of a shard.
+//! Startup recovery: loads replicas from the store, and writes the initial rows of new shards.
 //!
-//! Owns which shards of a store can run; `ledger_shard_core::boot` checks their rows. Must never let one shard's damage keep
-//! others from starting, nor start a replica that may have lost its vote or acknowledged entries.
+//! This module decides which shards can run; `ledger_shard_core::boot` validates their rows. Corruption in one shard
+//! never prevents the others from starting, and a replica that may have lost its vote or acknowledged entries is never
+//! started.
 
 use ledger_proof::ReadFault;
 use ledger_shard_core::boot::{
@@ -30,47 +31,47 @@ use crate::snapshots::owned_vaults::{StoredShards, shards_with_log, shards_with_
 use crate::stages::{replace_beginning, stored_promise};
 use crate::store::{Store, StoreError};
 
-/// Entries at the end of a log among which the last command is looked for: leaders add a few without any.
+/// Maximum number of trailing log entries searched for the last command. Leaders append a few entries without commands.
 const COMMANDS_SOUGHT_MAX: usize = 16;
 
 /// Why a shard cannot be started or created.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum BootError {
     /// The shard's rows are invalid or inconsistent.
     #[error(transparent)]
     Shard(#[from] ShardRowsError),
-    #[error("shard {shard} is on this store already")]
+    #[error("shard {shard} already exists in this store")]
     Exists { shard: ShardId },
     /// The database failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("markers of removed replicas: {0}")]
+    #[error("failed to read markers of removed replicas: {0}")]
     Markers(#[from] ReadFault),
     /// Files of a removed replica cannot be deleted.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
 }
 
-/// What was found in a store at the start.
+/// The shards found in a store at startup.
 #[derive(Debug, Default)]
 pub struct Boot {
-    /// Shards that run from the start, by number: `_system`, and those that a snapshot was just installed for.
+    /// Shards that start immediately, ordered by ID: `_system`, and those whose snapshot installation just finished.
     pub records: Vec<ReplicaBoot>,
-    /// Every other shard, by number. It is opened when it is first used, unless it is damaged: then its Raft state is
-    /// unreadable, and it does not run.
+    /// All other shards, ordered by ID. Each is opened on first use, unless it is corrupt: a shard with unreadable Raft
+    /// state does not run.
     pub hibernated: Vec<ReplicaStatus>,
-    /// Shards with log rows but no state rows: left alone and reported, never deleted here.
+    /// Shards with log rows but no state rows. They are reported, but not deleted.
     pub orphans: Vec<ShardId>,
     /// Shards that this node has left by a committed membership change: they do not run, and their rows stay until
     /// [`crate::ShardHandle::destroy`].
     pub removed: Vec<ShardId>,
 }
 
-/// Reads every shard on disk, most of them only as far as their status requires, after finishing interrupted snapshot
-/// installations. `node` is this store's node.
+/// Finishes interrupted snapshot installations, then loads every shard on disk. For most shards, reads only what their
+/// status requires. `node` is the node that owns the store.
 pub fn load(store: &Store, node: NodeId) -> Result<Boot, BootError> {
-    // First, so that nothing is installed for a replica that is gone.
+    // Must run first, so that no snapshot is installed for a removed replica.
     destruction::finish_marked(store)?;
     let installed = finish_marked(store)?;
     let shards = StoredShards::find(store)?;
@@ -101,8 +102,8 @@ pub fn load(store: &Store, node: NodeId) -> Result<Boot, BootError> {
     Ok(boot)
 }
 
-/// Resets unreadable logs of shards whose state can be read. Neighboring shards are handled together: a damaged block
-/// may hold rows of several, and only one range delete over all of it keeps readers away from it.
+/// Resets unreadable logs of shards whose state is readable. Adjacent shards are handled together: a corrupt block may
+/// hold rows of several shards, and readers skip it only if a single range delete covers all of it.
 fn truncate_damaged_logs(store: &Store, node: NodeId, shards: &[ShardId]) -> Result<(), BootError> {
     let mut run: Vec<LostLog> = Vec::new();
     for &shard in shards {
@@ -114,12 +115,13 @@ fn truncate_damaged_logs(store: &Store, node: NodeId, shards: &[ShardId]) -> Res
     truncate_lost_logs(store, &run)
 }
 
-/// How a replica can continue whose log or hard state cannot be read; `None` if both can be, or if it cannot continue.
+/// Returns the reset state for a replica whose log or hard state is unreadable; `None` if both are readable, or if the
+/// replica cannot be recovered.
 fn lost_log(store: &Store, node: NodeId, shard: ShardId) -> Option<LostLog> {
     let view = StoreView::live(store);
     let is_readable = last_entry(store, shard).is_ok() && is_log_head_readable(&view, shard);
     let lost = LostLog::new(&view, (node, shard), stored_promise(store, shard));
-    // A shortage of memory or open files is no damage.
+    // Running out of memory or file descriptors is not corruption.
     let is_damaged =
         || read_head(store, node, shard).is_err_and(|error| !is_passing(&error.to_string()));
     lost.filter(|_| !is_readable && is_damaged())
@@ -131,7 +133,7 @@ fn truncate_lost_logs(store: &Store, run: &[LostLog]) -> Result<(), BootError> {
     let (from, to) = (raft_shard_range(first.shard).0, raft_shard_range(last.shard).1);
     batch.delete_range(Family::Raft, &from, &to);
     for LostLog { shard, hard_state, local, promise } in run {
-        warn!(shard = shard.0, applied = local.truncated_index, "a damaged log begins anew");
+        warn!(shard = shard.0, applied = local.truncated_index, "resetting corrupt Raft log");
         batch.put(Family::Raft, &raft_hard_state_key(*shard), &encode_hard_state(hard_state));
         batch.put(Family::Raft, &raft_local_key(*shard), &local.encode());
         batch.put(Family::Meta, &promise_key(*shard), &promise.encode());
@@ -140,13 +142,13 @@ fn truncate_lost_logs(store: &Store, run: &[LostLog]) -> Result<(), BootError> {
     Ok(store.sync()?)
 }
 
-/// True if the store has no row of any shard: nothing is lost with it. Errors if that cannot be read.
+/// True if the store has no rows of any shard, so discarding it loses nothing. Returns an error if the read fails.
 pub fn is_empty(store: &Store) -> Result<bool, BootError> {
     Ok(shards_with_state(store)?.is_empty() && shards_with_log(store)?.is_empty())
 }
 
 fn left_out(shard: ShardId, reason: &BootError) -> ReplicaStatus {
-    error!(shard = shard.0, %reason, "a replica here cannot start; the others do");
+    error!(shard = shard.0, %reason, "failed to start replica; continuing with the other shards");
     unreadable_status(shard)
 }
 
@@ -165,7 +167,7 @@ fn log_bytes(store: &Store, shard: ShardId, (first, last): (u64, u64)) -> u64 {
     store.approximate_bytes(Family::Raft, &from, &to)
 }
 
-/// Reads one shard.
+/// Loads one shard from the store.
 pub fn load_shard(store: &Store, node: NodeId, shard: ShardId) -> Result<ReplicaBoot, BootError> {
     let reason = match load_rows(store, node, shard) {
         Err(BootError::Shard(reason @ ShardRowsError::Read(_))) => reason,
@@ -174,7 +176,7 @@ pub fn load_shard(store: &Store, node: NodeId, shard: ShardId) -> Result<Replica
     if is_passing(&reason.to_string()) {
         return Err(reason.into());
     }
-    // An entry that is not applied yet cannot be read.
+    // An unapplied entry is unreadable.
     let promise = stored_promise(store, shard);
     let view = WatchedView::of(store);
     let lost = LostLog::new(&view, (node, shard), promise);
@@ -184,29 +186,31 @@ pub fn load_shard(store: &Store, node: NodeId, shard: ShardId) -> Result<Replica
     load_rows(store, node, shard)
 }
 
-/// True if a store has no replica of a shard any more. False if that cannot be read.
+/// True if the store no longer has a replica of the shard. False if the read fails.
 pub fn is_gone(store: &Store, shard: ShardId) -> bool {
     ledger_shard_core::destruction::is_gone(&StoreView::live(store), shard)
 }
 
-/// The replica of a shard that the store has, whether it can run or not; `None` if there is none, or if no row says
-/// which one it is.
+/// The ID of the store's replica of a shard, whether or not it can run; `None` if there is no replica, or if no row
+/// identifies it.
 pub fn replica_here(store: &Store, node: NodeId, shard: ShardId) -> Option<ReplicaId> {
     stored_replica(&StoreView::live(store), node, shard)
 }
 
-/// How much of its shard's log a replica has. Of several, the greatest has every committed entry that any of them has.
+/// The last log position of a replica. The replica with the greatest position has every committed entry that any of the
+/// compared replicas has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LogEnd {
     /// Term of the last entry.
     pub term: u64,
     /// Index of that entry.
     pub index: u64,
-    /// When the last entry with commands was proposed, Unix nanoseconds; 0 if it is not among the last few.
+    /// Proposal time of the last entry with commands, in Unix nanoseconds; 0 if none of the last few entries has
+    /// commands.
     pub command_ns: u64,
 }
 
-/// The end of the log of a shard's replica here; `None` without a replica, or if it has no state.
+/// The last log position of the local replica of a shard; `None` if there is no replica, or if it has no state.
 pub fn log_end(store: &Store, node: NodeId, shard: ShardId) -> Option<LogEnd> {
     let head = read_head(store, node, shard).ok().filter(|head| head.applied() > 0)?;
     let (view, index) = (StoreView::live(store), head.last_index());
@@ -221,10 +225,10 @@ pub fn log_end(store: &Store, node: NodeId, shard: ShardId) -> Option<LogEnd> {
     Some(LogEnd { term, index, command_ns })
 }
 
-/// The current rows, for readers that go on without what they cannot read.
+/// A live view that records transient read errors, for readers that skip unreadable rows.
 struct WatchedView<'a> {
     rows: StoreView<'a>,
-    /// A fault that says nothing about the rows: the process is short of files or memory.
+    /// A transient error that does not indicate corruption: the process is out of file descriptors or memory.
     shortage: Mutex<Option<ReadFault>>,
 }
 
@@ -233,7 +237,8 @@ impl WatchedView<'_> {
         WatchedView { rows: StoreView::live(store), shortage: Mutex::default() }
     }
 
-    /// Errors if rows were missing that may be intact. Then nothing may follow from what was read.
+    /// Returns an error if a read failed transiently. The skipped rows may be intact, so the caller must discard its
+    /// results.
     fn check(&self) -> Result<(), ShardRowsError> {
         self.shortage.lock().take().map_or(Ok(()), |fault| Err(fault.into()))
     }
@@ -271,7 +276,7 @@ fn load_rows(store: &Store, node: NodeId, shard: ShardId) -> Result<ReplicaBoot,
     let LoadedReplica { record, log_start } = loaded?;
     if let Some(LogStart { hard_state, local, reason }) = log_start {
         let applied = local.truncated_index;
-        warn!(shard = shard.0, applied, %reason, "a damaged log begins after what is applied now");
+        warn!(shard = shard.0, applied, %reason, "truncating corrupt Raft log up to the applied index");
         let mut batch = store.batch(0);
         replace_beginning(&mut batch, shard, &hard_state, &local);
         batch.write()?;
@@ -280,8 +285,8 @@ fn load_rows(store: &Store, node: NodeId, shard: ShardId) -> Result<ReplicaBoot,
     Ok(record)
 }
 
-/// Writes the rows of a new shard, or of a replica that joins one, durably and atomically, together with the rows of
-/// its first state (`genesis`: for shard 0 the first block of `_system`).
+/// Atomically and durably writes the rows of a new shard or a joining replica, together with its initial state
+/// (`genesis`: for shard 0, the first block of `_system`).
 pub fn create_shard(
     store: &Store,
     record: &ReplicaBoot,

@@ -1,6 +1,4 @@
-//! What the shards call when something has happened: completions of requests, and what the node implements for them.
-//!
-//! Owns these types. Must never call one of them.
+//! Callback types: request completions, and the traits through which the shards call into the node.
 
 use ledger_shard_core::apply::{CommandResult, NewBlock, RecordedCheckpoint};
 use ledger_shard_core::effects::{FetchSnapshot, OutMessage, Refusal};
@@ -11,7 +9,7 @@ use ledger_types::{ShardId, VaultRef};
 pub struct AppliedCommand {
     /// The shard.
     pub shard: ShardId,
-    /// Its entry in the shard's log.
+    /// Index of the command's entry in the shard's log.
     pub index: u64,
     /// Its result, the same on every replica.
     pub result: CommandResult,
@@ -19,12 +17,12 @@ pub struct AppliedCommand {
 
 /// The outcome of a proposal.
 pub type ProposeOutcome = Result<AppliedCommand, Refusal>;
-/// Called once when a proposal ends, on a thread of the driver or of the caller: must be cheap and must not block.
+/// Called once when a proposal completes, on a driver thread or the caller's thread. Must be cheap and must not block.
 pub type ProposeCompletion = Box<dyn FnOnce(ProposeOutcome) + Send>;
-/// Called once when a read may be served from the local state (with the lowest index that it reflects), or is refused;
-/// must be as cheap as a [`ProposeCompletion`].
+/// Called once when a read is rejected or may be served from local state (with the lowest index that the state
+/// reflects). Must be as cheap as a [`ProposeCompletion`].
 pub type ReadCompletion = Box<dyn FnOnce(Result<u64, Refusal>) + Send>;
-/// Called when rows are durable. Dropped without a call if the node stops before.
+/// Called when the rows are durable. Dropped without being called if the node stops first.
 pub type RowsCompletion = Box<dyn FnOnce() + Send>;
 
 /// Sends Raft messages to other nodes. Called on the driver's thread: it queues or drops, and never blocks.
@@ -33,8 +31,8 @@ pub trait Outbox: Send + Sync {
     fn send(&self, messages: Vec<OutMessage>);
 }
 
-/// Fetches snapshots from other nodes. Called on the driver's thread: it records the request and never blocks. The end
-/// of every fetch is reported with [`crate::ShardHandle::snapshot_fetched`].
+/// Fetches snapshots from other nodes. Called on the driver's thread: it records the request and never blocks. The
+/// outcome of every fetch is reported with [`crate::ShardHandle::snapshot_fetched`].
 pub trait SnapshotFetcher: Send + Sync {
     /// Starts to fetch a snapshot; replaces any earlier fetch for the same shard.
     fn fetch(&self, wanted: FetchSnapshot);
@@ -50,19 +48,19 @@ impl SnapshotFetcher for NoSnapshots {
 
 /// Gets notified of new blocks, after their rows are written, on the apply stage's thread. Must be cheap.
 pub trait BlockListener: Send + Sync {
-    /// These blocks are visible to all reads that start from now on. Those of a vault come in order, but a replica that was
-    /// rebuilt reports some of them again.
+    /// Reports blocks that are visible to all subsequent reads. A vault's blocks arrive in order, but a rebuilt replica
+    /// reports some of them again.
     fn blocks(&self, blocks: &[NewBlock]);
 
-    /// True if somebody waits for the vault's next block. Its entries are then applied without delay. Called on the
-    /// driver's thread.
+    /// True if a watcher is waiting for the vault's next block. Its entries are then applied without deferral. Called
+    /// on the driver's thread.
     fn is_watched(&self, _vault: VaultRef) -> bool {
         false
     }
 
-    /// These signed checkpoints were recorded, and their roots match the log here.
+    /// Reports recorded signed checkpoints whose roots match the local log.
     fn checkpoints(&self, _checkpoints: &[RecordedCheckpoint]) {}
 
-    /// This signed checkpoint was recorded, but the log here had another root at that size.
+    /// Reports a recorded signed checkpoint whose root differs from the local log's root at that size.
     fn contradiction(&self, _checkpoint: &RecordedCheckpoint) {}
 }

@@ -1,8 +1,7 @@
-//! The time that a node acts on, from its own clocks and those of its peers, and the time for which a thread waited for a
-//! processor.
+//! Time sources: the system clocks, clock skew detection against peers, and per-thread scheduler wait time.
 //!
-//! Owns the choice of clocks, and the process's only [`ClusterClock`]. Must never correct a clock: callers that act on the
-//! result move work off this node. Must never be called from the core, which gets the time as an argument.
+//! The process has a single [`ClusterClock`]. This module never adjusts a clock: when the local clock is skewed,
+//! callers move work off this node. The core must not call it, and takes the time as an argument instead.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -17,16 +16,16 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// A source of time.
 pub trait Clock: Send + Sync {
-    /// The time now, on both clocks.
+    /// The current monotonic and wall clock time.
     fn now(&self) -> Now;
 
-    /// The monotonic part of [`Clock::now`], for deadlines. Must not take a lock: each request asks for it, and so does
-    /// the driver's thread, which would stand still while a request holds the lock and has no processor.
+    /// The monotonic part of [`Clock::now`], for deadlines. Must not take a lock: every request calls it, and so does
+    /// the driver's thread, which would stall if a request were descheduled while holding the lock.
     fn monotonic_ms(&self) -> u64;
 }
 
-/// The clocks of the machine, which always count as agreed. The monotonic one continues while the machine is suspended,
-/// so that a resumed node sees how long it was away.
+/// The system clocks, which always count as agreed. The monotonic clock keeps running during suspend, so a resumed node
+/// sees how much time has passed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
@@ -48,7 +47,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// The machine's wall clock in Unix nanoseconds: the only place where a serving node reads it.
+/// The system wall clock in Unix nanoseconds. A serving node reads the wall clock only through this function.
 pub fn wall_clock_ns() -> u64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let nanoseconds = u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX);
@@ -57,7 +56,7 @@ pub fn wall_clock_ns() -> u64 {
     nanoseconds
 }
 
-/// By how many milliseconds a test has moved the wall clock forward or back.
+/// The wall clock offset injected by a test, in milliseconds.
 #[cfg(feature = "failpoints")]
 fn wall_clock_step_ms() -> i64 {
     fail::fail_point!("clock::wall_step_ms", |step| {
@@ -66,9 +65,9 @@ fn wall_clock_step_ms() -> i64 {
     0
 }
 
-/// How long this node's clock counts as right once a majority agreed with it. Each step of the driver asks for the time.
+/// How long a majority's agreement with the local clock is cached. Every driver step reads the time.
 const COMPARISON_INTERVAL_MS: u64 = 100;
-/// The monotonic clock is read in whole milliseconds.
+/// Tolerance for the monotonic clock's millisecond resolution.
 const COARSENESS_NS: u64 = 2_000_000;
 
 #[derive(Debug)]
@@ -79,8 +78,8 @@ struct ComparedClock {
 }
 
 impl ComparedClock {
-    /// True if `own`, which this node's clocks show now, needs no comparison: a majority agreed just before, and the
-    /// wall clock was not moved since.
+    /// True if the local time `own` needs no comparison: a majority agreed recently, and the wall clock has not jumped
+    /// since.
     fn is_right(&self, own: Now) -> bool {
         self.agreed.is_some_and(|agreed| {
             let passed_ms = own.monotonic_ms.saturating_sub(agreed.monotonic_ms);
@@ -98,13 +97,13 @@ pub struct PeerClocks {
 }
 
 impl PeerClocks {
-    /// Starts with no readings from peers. `members` is the number of replicas of each shard.
+    /// Starts with no readings from peers. `members` is the replication factor.
     pub fn new(members: usize) -> PeerClocks {
         let clock = ComparedClock { cluster: ClusterClock::new(members), agreed: None };
         PeerClocks { clock: Mutex::new(clock), is_off: AtomicBool::new(false) }
     }
 
-    /// Changes the number of replicas of each shard.
+    /// Sets the replication factor.
     pub fn set_members(&self, members: usize) {
         self.clock.lock().cluster.set_members(members);
     }
@@ -121,13 +120,13 @@ impl PeerClocks {
         self.clock.lock().cluster.note(node, peer_wall_ns, round_trip_ns, now);
     }
 
-    /// How many seconds the clock of each recently heard peer is ahead of the local one.
+    /// Clock skew of each recently seen peer, in seconds ahead of the local clock.
     pub fn skews(&self) -> Vec<(NodeId, f64)> {
         let skews = self.clock.lock().cluster.skews_ns(SystemClock.now());
         skews.into_iter().map(|(node, skew_ns)| (node, skew_ns as f64 / 1e9)).collect()
     }
 
-    /// Checks again whether this node's clock is wrong: see [`ClusterClock::evaluate`].
+    /// Re-evaluates whether the local clock is skewed: see [`ClusterClock::evaluate`].
     pub fn evaluate(&self, max: Duration) -> bool {
         let max_ns = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
         let is_off = self.clock.lock().cluster.evaluate(max_ns, SystemClock.now());
@@ -135,13 +134,13 @@ impl PeerClocks {
         is_off
     }
 
-    /// The last result: true if this node's clock is wrong.
+    /// True if the last evaluation found the local clock skewed.
     pub fn is_off(&self) -> bool {
         self.is_off.load(Ordering::Relaxed)
     }
 
     /// The time in Unix nanoseconds, for irreversible decisions: `None` unless a majority of clocks agrees on it and
-    /// this node's own clock is right.
+    /// the local clock is not skewed.
     pub fn agreed_ns(&self) -> Option<u64> {
         let mut clock = self.clock.lock();
         clock.cluster.agreed_ns(SystemClock.now())
@@ -171,13 +170,13 @@ thread_local! {
     static SCHEDULE: Option<File> = File::open("/proc/thread-self/schedstat").ok();
 }
 
-/// Nanoseconds for which the calling thread was ready to run and had no processor, since its start: others were running,
-/// or the share of its control group was used up. Zero where the system does not count this.
+/// Total nanoseconds that the calling thread was runnable but not running, because of CPU contention or cgroup
+/// throttling. Zero if the OS does not report this.
 pub(crate) fn processor_wait_ns() -> u64 {
     let mut text = [0; 64];
     let read = |file: &File| file.read_at(&mut text, 0).ok();
     let length = SCHEDULE.with(|file| file.as_ref().and_then(read)).unwrap_or(0);
-    // Time that it ran, time that it waited, and how often it ran.
+    // The fields are run time, run queue wait time and number of timeslices.
     let text = str::from_utf8(&text[..length]).unwrap_or_default();
     text.split_whitespace().nth(1).and_then(|waited| waited.parse().ok()).unwrap_or(0)
 }
@@ -190,27 +189,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_ends_for_good_by_a_clock_that_stands_alone() {
+    fn agreed_time_requires_majority_of_clocks() {
         let wall_ns = |ahead: Duration| SystemClock.now().wall_ns + ahead.as_nanos() as u64;
         let day = Duration::from_secs(86_400);
         let clocks = PeerClocks::new(3);
-        assert_eq!(clocks.agreed_ns(), None, "nobody was heard");
+        assert_eq!(clocks.agreed_ns(), None, "no peer has reported its time");
         clocks.note(NodeId(1), wall_ns(day), 0);
         assert_eq!(clocks.agreed_ns(), None, "one of two is wrong");
         clocks.note(NodeId(2), wall_ns(day), 0);
         let agreed_ns = clocks.now().wall_ns;
-        assert!(agreed_ns > wall_ns(day / 2), "both others say so");
+        assert!(agreed_ns > wall_ns(day / 2), "both peers agree");
         assert!(clocks.evaluate(Duration::from_secs(1)) && clocks.is_off());
-        assert_eq!(clocks.agreed_ns(), None, "this node's clock is wrong, and it knows");
+        assert_eq!(clocks.agreed_ns(), None, "the local clock is known to be skewed");
         let right = PeerClocks::new(3);
         right.note(NodeId(1), wall_ns(Duration::ZERO), 0);
         assert!(right.agreed_ns().is_some());
-        assert!(PeerClocks::new(1).agreed_ns().is_some(), "a node alone has nobody to ask");
+        assert!(PeerClocks::new(1).agreed_ns().is_some(), "a single node needs no peers");
         assert_eq!(clocks.skews().len(), 2);
     }
 
     #[test]
-    fn a_clock_that_was_moved_is_compared_again_at_once() {
+    fn clock_jump_invalidates_cached_agreement() {
         let at = |monotonic_ms, wall_ms: u64| Now {
             monotonic_ms,
             wall_ns: wall_ms * 1_000_000,
@@ -220,23 +219,23 @@ mod tests {
         let cluster = ClusterClock::new(1);
         let clock = ComparedClock { cluster, agreed: Some(at(5_000, 80_000)) };
         assert!(clock.is_right(at(5_000, 80_000)) && clock.is_right(at(5_099, 80_098)));
-        assert!(!clock.is_right(at(5_100, 80_100)), "it may have gone wrong since");
+        assert!(!clock.is_right(at(5_100, 80_100)), "the cached agreement has expired");
         assert!(!clock.is_right(at(5_010, 80_013)) && !clock.is_right(at(5_010, 80_007)));
         assert!(!ComparedClock { agreed: None, ..clock }.is_right(at(5_000, 80_000)));
     }
 
     #[test]
-    fn deadlines_are_set_while_clocks_are_compared() {
+    fn monotonic_time_does_not_take_the_lock() {
         let clocks = PeerClocks::new(3);
         let comparing = clocks.clock.lock();
-        // With a lock, this thread would wait for itself.
+        // This would deadlock if it took the lock.
         let set_ms = clocks.monotonic_ms();
         drop(comparing);
         assert!(clocks.now().monotonic_ms >= set_ms, "both are the same clock");
     }
 
     #[test]
-    fn a_thread_knows_how_long_it_waited_for_a_processor() {
+    fn processor_wait_grows_under_contention() {
         if !std::path::Path::new("/proc/thread-self/schedstat").exists() {
             return ledger_test_support::skip("scheduler wait time", "the kernel has no schedstat");
         }
@@ -254,9 +253,9 @@ mod tests {
             let begin = Instant::now();
             let has_waited = || processor_wait_ns() >= before + 1_000_000;
             while !has_waited() && begin.elapsed() < Duration::from_secs(60) {}
-            // Before the check: a panic here would wait for the others for ever.
+            // Set before the assertion: after a panic, the scope would wait for the spinning threads forever.
             is_over.store(true, Ordering::Relaxed);
-            assert!(has_waited(), "it never waits");
+            assert!(has_waited(), "no scheduler wait time was reported");
         });
     }
 }

@@ -1,7 +1,8 @@
-//! Which replicas here are damaged: detected in reads and apply, reported to the core and to operators.
+//! Tracks corrupt local replicas. Corruption is detected by reads and by apply, and reported to the core and to
+//! operators.
 //!
-//! Owns what is known about each, and that no replica is rebuilt repeatedly for the same fault. Must never decide how a
-//! replica is rebuilt, nor end the process: the other shards are intact.
+//! Exponential backoff keeps a replica from being rebuilt repeatedly for the same error. The core decides how a replica
+//! is rebuilt. Corruption never terminates the process, because the other shards are intact.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -19,31 +20,31 @@ use tracing::{error, info, warn};
 use crate::ingress::Event;
 use crate::metrics::Metrics;
 
-/// After a rebuild, read errors in the replica are ignored for this time, which doubles with every rebuild: a fault
-/// that returns with every snapshot is not in the disk.
+/// Initial backoff after a rebuild, during which read errors in the replica are ignored. Doubles with every rebuild: an
+/// error that recurs after every snapshot is not caused by the disk.
 const REBUILT_PAUSE: Duration = Duration::from_secs(60);
 /// Maximum number of doublings.
 const DOUBLINGS_MAX: u32 = 10;
 
-/// How long shards wait for files or memory that the process is short of, and how often they try.
+/// Timeout and retry interval for work that fails because the process is out of file descriptors or memory.
 const SHORTAGE_TIME_MAX: Duration = Duration::from_secs(10);
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(50);
 
-/// What is known about one replica.
+/// The corruption state of one replica.
 #[derive(Debug, Default)]
 struct DamagedReplica {
-    /// What is damaged and where; `None` once it was rebuilt.
+    /// Description and location of the corruption; `None` after a rebuild.
     detail: Option<String>,
-    /// Its state machine gets no more entries.
+    /// True if the state machine receives no more entries.
     is_stopped: bool,
     rebuilt: u32,
     rebuilt_at: Option<Instant>,
 }
 
-/// The replicas of this node that are damaged, or were.
+/// The local replicas that are or were corrupt.
 pub(crate) struct DamagedReplicas {
     lines: Mutex<BTreeMap<ShardId, DamagedReplica>>,
-    /// Number of stopped state machines. While it is 0, which is nearly always, nobody has to ask for one.
+    /// Number of stopped state machines. It is nearly always 0, which lets callers skip the per-shard lookup.
     pub(crate) stopped: AtomicUsize,
     events: Sender<Event>,
     metrics: Arc<Metrics>,
@@ -54,7 +55,7 @@ impl DamagedReplicas {
         DamagedReplicas { lines: Mutex::default(), stopped: AtomicUsize::new(0), events, metrics }
     }
 
-    /// A replica's state machine cannot continue. The caller informs the core, in the order of what it applied.
+    /// Records that a replica's state machine cannot continue. The caller notifies the core, in apply order.
     pub(crate) fn stopped(&self, shard: ShardId, detail: &str) {
         let mut lines = self.lines.lock();
         let line = lines.entry(shard).or_default();
@@ -65,10 +66,10 @@ impl DamagedReplicas {
                 .fetch_add(u64::from(line.detail.is_none()), Ordering::Relaxed);
         }
         (line.is_stopped, line.detail) = (true, Some(detail.to_owned()));
-        error!(shard = shard.0, detail, "a replica here is stopped until its state is rebuilt");
+        error!(shard = shard.0, detail, "stopped replica until its state is rebuilt");
     }
 
-    /// Rows of a replica cannot be read. It continues as far as it can; this is reported to the core.
+    /// Reports unreadable rows of a replica to the core. The replica keeps running where it can.
     pub(crate) fn unreadable(&self, shard: ShardId, detail: &str) {
         let is_handled = self.lines.lock().get(&shard).is_some_and(|line| {
             let pause = REBUILT_PAUSE * (1 << line.rebuilt.min(DOUBLINGS_MAX));
@@ -79,7 +80,7 @@ impl DamagedReplicas {
         }
     }
 
-    /// A replica continues, but its state must be replaced.
+    /// Requests a rebuild of a replica's state. The replica keeps running.
     pub(crate) fn replace(&self, shard: ShardId, detail: &str) {
         let is_known = {
             let mut lines = self.lines.lock();
@@ -88,24 +89,24 @@ impl DamagedReplicas {
         };
         if !is_known {
             self.metrics.replicas_damaged.fetch_add(1, Ordering::Relaxed);
-            warn!(shard = shard.0, detail, "a replica here is damaged and gets its state anew");
+            warn!(shard = shard.0, detail, "rebuilding corrupt replica");
         }
         self.report(shard, false);
     }
 
-    /// Rows of a shard's log cannot be read. The core has the entries that are still needed in memory.
+    /// Reports unreadable rows in a shard's log. The core still has the entries that it needs in memory.
     pub(crate) fn log_unreadable(&self, shard: ShardId, detail: &str) {
-        warn!(shard = shard.0, detail, "a log here is damaged and begins anew");
+        warn!(shard = shard.0, detail, "resetting corrupt Raft log");
         let _ = self.events.send(Event::Control(Input::LogDamaged { shard }));
     }
 
-    /// Reports a replica to the core that may not be running yet.
+    /// Reports a corrupt replica to the core. The replica may not be running yet.
     pub(crate) fn report(&self, shard: ShardId, is_stopped: bool) {
         // A stopped driver has closed the channel on purpose.
         let _ = self.events.send(Event::Control(Input::Damaged { shard, is_stopped }));
     }
 
-    /// All rows of the replica's state were replaced.
+    /// Records that all state rows of the replica were replaced.
     pub(crate) fn rebuilt(&self, shard: ShardId) {
         let mut lines = self.lines.lock();
         let Some(line) = lines.get_mut(&shard).filter(|line| line.detail.is_some()) else { return };
@@ -119,10 +120,10 @@ impl DamagedReplicas {
             ..DamagedReplica::default()
         };
         self.metrics.replicas_rebuilt.fetch_add(1, Ordering::Relaxed);
-        info!(shard = shard.0, "a damaged replica has its state anew");
+        info!(shard = shard.0, "rebuilt corrupt replica");
     }
 
-    /// The replica is being deleted; what was known about it says nothing about the shard's next one.
+    /// Clears the record of a replica that is being deleted, since it does not apply to the shard's next replica.
     pub(crate) fn forget(&self, shard: ShardId) {
         let line = self.lines.lock().remove(&shard);
         if line.is_some_and(|line| line.is_stopped) {
@@ -135,19 +136,19 @@ impl DamagedReplicas {
         self.lines.lock().get(&shard).is_some_and(|line| line.is_stopped)
     }
 
-    /// True if rows of the replica are known to be damaged.
+    /// True if the replica is known to have corrupt rows.
     pub(crate) fn holds(&self, shard: ShardId) -> bool {
         self.detail(shard).is_some()
     }
 
-    /// The description of a replica's damage.
+    /// The description of a replica's corruption.
     pub(crate) fn detail(&self, shard: ShardId) -> Option<String> {
         self.lines.lock().get(&shard)?.detail.clone()
     }
 }
 
-/// Repeats work that fails because the process can open no more files or has no memory left. That says nothing about the
-/// disk. Returns the last result if the shortage lasts: the process must end then, which frees both.
+/// Retries work that fails because the process is out of file descriptors or memory, which does not indicate
+/// corruption. Returns the last result on timeout; the process must then exit, which frees both resources.
 pub(crate) fn outlast_shortage<T, E: Display>(
     mut work: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
@@ -157,7 +158,7 @@ pub(crate) fn outlast_shortage<T, E: Display>(
         let fault = done.as_ref().err().map(E::to_string);
         let Some(fault) = fault.filter(|fault| is_passing(fault)) else { return done };
         let begin = *begin.get_or_insert_with(|| {
-            warn!(fault, "shards wait until this node can read again");
+            warn!(fault, "out of file descriptors or memory; retrying read");
             Instant::now()
         });
         if begin.elapsed() > SHORTAGE_TIME_MAX {
@@ -167,7 +168,7 @@ pub(crate) fn outlast_shortage<T, E: Display>(
     }
 }
 
-/// True for a fault that is not caused by the disk and may be temporary.
+/// True for a transient error that is not caused by the disk.
 pub fn is_passing(detail: &str) -> bool {
     ["Too many open files", "Cannot allocate memory"].iter().any(|one| detail.contains(one))
 }
@@ -179,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_damage_is_reported_once_and_not_believed_again_right_after_the_rebuild() {
+    fn corruption_is_reported_once_and_ignored_during_backoff() {
         let (sender, events) = bounded(16);
         let damages = DamagedReplicas::new(sender, Arc::default());
         let shard = ShardId(3);
@@ -194,12 +195,12 @@ mod tests {
         assert!(!damages.is_stopped(shard) && !damages.holds(shard));
         damages.unreadable(shard, "block 7");
         assert_eq!((reported(), damages.holds(shard)), (0, false));
-        // What is known of a replica goes with it.
+        // Deleting a replica clears its record.
         damages.stopped(ShardId(4), "entry 2");
         damages.forget(ShardId(4));
         assert!(!damages.is_stopped(ShardId(4)) && !damages.holds(ShardId(4)));
         assert_eq!(damages.stopped.load(Ordering::Relaxed), 0);
-        // Damage found by the state machine always counts.
+        // Corruption found by the state machine ignores the backoff.
         damages.stopped(shard, "entry 10");
         assert!(damages.is_stopped(shard));
         let counted = damages.metrics.snapshot();

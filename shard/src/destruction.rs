@@ -1,7 +1,7 @@
-//! Deleting a removed replica from this node's disk, so that a crash at any point is continued by the next start.
+//! Crash-safe deletion of a removed replica from the local disk.
 //!
-//! Owns how the steps of [`ledger_shard_core::destruction`] are written. Must never delete anything of a replica that
-//! was not stopped, nor of another one than the caller names.
+//! Writes the steps of [`ledger_shard_core::destruction`]. A durable marker lets the next startup resume an interrupted
+//! deletion. Only the replica that the caller names is deleted, and only after it has stopped.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -24,11 +24,11 @@ use crate::snapshots::{install_marker_key, remove_received};
 use crate::stages::change_alone;
 use crate::store::{Store, StoreError};
 
-/// A destruction. The replica is neither running nor in the queue of any stage.
+/// The deletion of one replica, which is neither running nor queued in any stage.
 pub(crate) struct Destruction<'a> {
     pub(crate) store: &'a Store,
     pub(crate) ended: StoppedReplica,
-    /// The state machine that must drop the vaults from memory; `None` while nothing runs.
+    /// The state machine that must evict the vaults from memory; `None` during startup.
     pub(crate) applier: Option<&'a Mutex<Applier>>,
 }
 
@@ -40,7 +40,8 @@ impl Destruction<'_> {
         stored_replica(&view, node, self.ended.shard) == Some(self.ended.replica_id)
     }
 
-    /// Deletes everything and returns the number of vaults, or `None` if `stop` was set; then the next start continues.
+    /// Deletes the replica and returns the number of vaults deleted, or `None` if `stop` was set; the next startup then
+    /// resumes.
     pub(crate) fn run(&self, stop: &AtomicBool) -> Result<Option<usize>, StoreError> {
         self.store.write(&[marker(self.ended)])?;
         self.store.sync()?;
@@ -76,7 +77,7 @@ impl Destruction<'_> {
     }
 }
 
-/// Deletes a vault that its shard gave up, unless a shard here has it.
+/// Deletes a vault that its shard has released, unless a local shard owns it.
 pub(crate) fn delete_released(
     store: &Store,
     applier: &Mutex<Applier>,
@@ -98,7 +99,7 @@ pub(crate) fn is_marked(store: &Store, shard: ShardId) -> Result<bool, StoreErro
     Ok(store.meta(&marker_key(shard))?.is_some())
 }
 
-/// Finishes every destruction that a crash or a stop interrupted, before anything runs.
+/// Finishes every deletion that a crash or shutdown interrupted. Runs before any replica starts.
 pub(crate) fn finish_marked(store: &Store) -> Result<(), BootError> {
     for ended in marked(&StoreView::live(store))? {
         remove_received(store.directory(), ended.shard)?;
@@ -106,7 +107,7 @@ pub(crate) fn finish_marked(store: &Store) -> Result<(), BootError> {
         let (shard, replica_id) = (ended.shard.0, ended.replica_id.0);
         info!(
             shard,
-            replica_id, vaults, "a removed replica is destroyed that an earlier start began with"
+            replica_id, vaults, "finished interrupted deletion of removed replica"
         );
     }
     Ok(())

@@ -1,8 +1,8 @@
 //! The event loop that runs a node's shards: receive events, run one step, execute its effects. Log writes happen on the
 //! same thread or on their own; committed entries go to the apply thread.
 //!
-//! Owns the callers that wait for answers, and the limits of what the stages may have outstanding. Must never make the
-//! core's decisions: it only executes effects, in their order, and reports back. Nor may it reorder a stage's batches.
+//! The loop tracks waiting callers and bounds the work outstanding in each stage. All decisions are the core's: the
+//! loop only executes effects in order and reports the results. It never reorders a stage's batches.
 
 mod log_stage;
 mod proposals;
@@ -41,9 +41,9 @@ use replicas::{Replicas, shard_of};
 pub(crate) use start::{Assembly, assemble};
 pub use start::{Driver, DriverConfig, DriverError, DriverParts};
 
-/// Most events accepted before a step, so that no flood delays it.
+/// Maximum number of events accepted before a step, so that a flood cannot delay it.
 const EVENTS_PER_STEP_MAX: usize = 8192;
-/// Longest wait for an event while steps pause; only bounds the delay of a lost wake-up.
+/// Maximum wait for an event while steps are paused. Only bounds the delay after a lost wake-up.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// A follower drops appends while its shard has this fraction of the node's apply backlog limit.
 const SHARD_BACKLOG_DIVISOR: u64 = 8;
@@ -75,7 +75,7 @@ pub(crate) struct EventLoop {
     fetcher: Arc<dyn SnapshotFetcher>,
     metrics: Arc<Metrics>,
     damages: Arc<DamagedReplicas>,
-    /// Set when the loop is to end: whether everything written is made durable first.
+    /// Set when the loop must exit. True if all writes are synced first.
     stop: Option<bool>,
 }
 
@@ -94,11 +94,11 @@ impl EventLoop {
         };
         self.log.finish();
         self.apply.close();
-        // A thread that panicked has already ended the process.
+        // A thread that panicked has already terminated the process.
         let _ = apply_thread.join();
-        // A snapshot in creation is dropped; an installation resumes at the next start.
+        // Abandons any snapshot being created; an installation resumes at the next startup.
         drop(self.workers);
-        // Waiters in the maps and the channel are dropped too, which refuses their requests.
+        // Waiters in the maps and the channel are dropped too, which rejects their requests.
         if flush { self.replicas.store.sync() } else { Ok(()) }
     }
 
@@ -123,7 +123,7 @@ impl EventLoop {
             Some(wait) => match self.events.recv_timeout(wait) {
                 Ok(event) => Some(event),
                 Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => unreachable!("stages and handles send"),
+                Err(RecvTimeoutError::Disconnected) => unreachable!("the stages and handles hold senders"),
             },
             None => self.events.try_recv().ok(),
         };
@@ -248,7 +248,7 @@ impl EventLoop {
         self.replicas.hibernated.contains(&shard) && self.open_hibernated(shard)
     }
 
-    /// Opens a shard because a request waits for its leader: all other replicas may be hibernated.
+    /// Opens a shard for a request that needs a leader, and campaigns, since all other replicas may be hibernated.
     fn open_for_leader(&mut self, shard: ShardId) {
         if self.open(shard) {
             self.inputs.push(Input::Campaign { shard });
@@ -263,7 +263,7 @@ impl EventLoop {
     /// Executes a step's effects. Replies that do not depend on the disk are sent before disk writes.
     pub(crate) fn execute(&mut self) {
         let mut effects = mem::take(&mut self.effects);
-        // Before the messages, which may announce a commit index, transfer leadership or grant a vote.
+        // Must precede the messages, which may announce a commit index, transfer leadership or grant a vote.
         self.statuses.publish_leases(&effects.leases);
         if !effects.messages.is_empty() {
             crash_point!("crash::send");
@@ -297,7 +297,7 @@ impl EventLoop {
         for &ended in &effects.stopped {
             self.end_stopped(ended);
         }
-        // The lists that every write fills keep their memory for the next step.
+        // Reuse the allocations of the lists that every write fills.
         let Effects { mut proposed, mut changed, .. } = effects;
         proposed.clear();
         changed.clear();
@@ -349,4 +349,4 @@ impl EventLoop {
     }
 }
 
-const ONCE: &str = "the core answers every request once";
+const ONCE: &str = "the core responds to every request exactly once";

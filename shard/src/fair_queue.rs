@@ -29,7 +29,7 @@ pub(crate) struct Claim {
     pub(crate) cost: u64,
 }
 
-/// Adds its claim to a list of released ones when it is dropped, however its proposal ends.
+/// Releases its claim on drop, whatever the outcome of the proposal.
 pub(crate) struct ClaimGuard {
     pub(crate) claim: Claim,
     pub(crate) released: Arc<Mutex<Vec<Claim>>>,
@@ -43,7 +43,7 @@ impl Drop for ClaimGuard {
 
 struct Queued<T> {
     claim: Claim,
-    /// Monotonic milliseconds from which it is shed.
+    /// Monotonic time in milliseconds at which the proposal is shed.
     shed_at_ms: u64,
     proposal: T,
 }
@@ -66,7 +66,7 @@ impl<T> VaultWindow<T> {
 struct ShardWindow<T> {
     in_flight: u64,
     vaults: HashMap<VaultRef, VaultWindow<T>>,
-    /// The vaults with queued proposals, in the order of their turns.
+    /// The vaults with queued proposals, in round-robin order.
     turns: VecDeque<VaultRef>,
 }
 
@@ -128,7 +128,7 @@ impl<T> FairQueue<T> {
         admitted
     }
 
-    /// Returns the claim of a proposal that was applied or refused.
+    /// Releases the claim of a proposal that was applied or rejected.
     pub(crate) fn release(&mut self, claim: Claim) {
         let shard = self.shards.get_mut(&claim.shard).expect("the claim was admitted");
         let vault = shard.vaults.get_mut(&claim.vault).expect("the claim was admitted");

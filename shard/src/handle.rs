@@ -1,8 +1,7 @@
-//! The node's interface to its shards: requests in, completions and the status of every shard out.
+//! The node's interface to its shards: submits requests, and exposes completions and per-shard status.
 //!
-//! Owns the public API of the shard, the table of statuses, which only the driver writes, and a sample of the vaults that
-//! take most writes. Must never wait for the driver, nor execute any of its work, nor block it for long: readers hold the
-//! table's lock only to copy.
+//! Holds the status table, which only the driver writes, and a sample of the most written vaults. Handle methods never
+//! wait for the driver or do its work, and readers hold the table's lock only long enough to copy.
 
 mod changes;
 mod leases;
@@ -40,9 +39,9 @@ use crate::metrics::{Metrics, MetricsReading};
 use crate::snapshots::SnapshotStore;
 pub(crate) use changes::StatusChanges;
 
-/// One write in so many is counted.
+/// One in this many writes is sampled.
 const SAMPLED_PART: u64 = 8;
-/// Vaults that are counted at a time. One with a larger part of the writes than this is always among them.
+/// Number of vaults tracked at a time. A vault with more than 1/32 of the sampled writes is always among them.
 const BUSY_VAULTS_MAX: usize = 32;
 
 pub(crate) struct HandleState {
@@ -83,7 +82,7 @@ impl ShardHandle {
         self.shared.clock.monotonic_ms()
     }
 
-    /// The deadline of a request that may take this long from now.
+    /// The monotonic deadline, in milliseconds, for a request with this timeout.
     pub fn deadline_ms(&self, remaining: Duration) -> u64 {
         let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
         self.monotonic_ms().saturating_add(remaining_ms)
@@ -102,7 +101,8 @@ impl ShardHandle {
         if self.is_closed() {
             return completion(Err(Refusal::NotLeader(None)));
         }
-        // Not in the event loop, which has no time for it. Followers would reject the entry, and the shard stop.
+        // Validated here to keep the event loop free. Followers would reject a malformed entry, and the shard would
+        // stall.
         let decoded = Command::decode(&command);
         let Ok(checked) = decoded.and_then(|command| check_command(&command)) else {
             return completion(Err(Refusal::Malformed));
@@ -129,7 +129,7 @@ impl ShardHandle {
         self.send(Event::Propose { shard, claim, proposal });
     }
 
-    /// True if this node leads the shard and its voters' disks have no room for a command.
+    /// True if this node leads the shard and its voters lack the disk space for a command.
     fn lacks_room(&self, shard: ShardId, adds_data: bool) -> bool {
         let led = self.status(shard).filter(|status| status.role == Role::Leader);
         led.is_some_and(|status| self.shared.rooms.refuses(&status, adds_data))
@@ -144,7 +144,7 @@ impl ShardHandle {
         }
     }
 
-    /// Reserves memory for a read that waits for the driver, or refuses it.
+    /// Reserves memory for a read that waits for the driver, or rejects it.
     fn admit_read(&self, completion: ReadCompletion) -> Option<ReadWaiter> {
         if self.is_closed() {
             completion(Err(Refusal::NotLeader(None)));
@@ -158,7 +158,7 @@ impl ShardHandle {
         Some(Waiter::new(completion, Refusal::NotLeader(None), permit))
     }
 
-    /// Returns the monotonic time as of which the replica here is known to have applied everything that its shard had
+    /// Returns the monotonic time as of which the local replica is known to have applied everything that its shard had
     /// committed; `None` if there is no such time. Starts a probe if one is due, which wakes the shard. See
     /// [`crate::quorum_contact`].
     pub fn probe_quorum(&self, shard: ShardId) -> Option<u64> {
@@ -176,7 +176,7 @@ impl ShardHandle {
         confirmed_ms
     }
 
-    /// The time limits of quorum contact on this node.
+    /// The quorum contact timeouts of this node.
     pub fn contact_limits(&self) -> ContactLimits {
         self.shared.contact_limits
     }
@@ -203,21 +203,21 @@ impl ShardHandle {
         self.send(Event::Control(Input::Start(Box::new(record))));
     }
 
-    /// Ends a replica that was removed from its shard, and deletes everything that this node stores of it. Ignored if
-    /// the node does not have this replica. After a crash the next start continues. Once no row is left, a new replica
-    /// of the shard can be created here.
+    /// Stops a replica that was removed from its shard, and deletes its local data. Ignored if the node does not have
+    /// this replica. After a crash, the next startup resumes the deletion. Once it is complete, a new replica of the
+    /// shard can be created on this node.
     pub fn destroy(&self, shard: ShardId, replica_id: ReplicaId) {
         self.send(Event::Remove(StoppedReplica { shard, replica_id }));
     }
 
-    /// Deletes what this node stores of a vault that its shard gave up. The caller knows that no shard will adopt it here.
-    /// Ignored if one has, or if the rows are others.
+    /// Deletes the local data of a vault that its shard has released. The caller must know that no local shard will
+    /// adopt it. Ignored if one already has, or if the stored rows do not match `vault`.
     pub fn delete_released(&self, vault: ReleasedVault) {
         self.send(Event::DeleteReleased(vault));
     }
 
-    /// Lets a replica go on alone, because the majority of its shard is lost for good. Ignored if the node does not have
-    /// this replica, or if it is the only one already. After a crash it must be asked again.
+    /// Makes a replica the sole voter of a shard that has permanently lost its quorum. Ignored if the node does not
+    /// have this replica, or if it is already the only one. Must be called again after a crash.
     pub fn recover_quorum(&self, recovery: QuorumRecovery) {
         self.send(Event::Recover(recovery));
     }
@@ -232,12 +232,12 @@ impl ShardHandle {
         self.send(Event::Control(Input::Ineligible(is_ineligible)));
     }
 
-    /// Sets the free space of this node's disk, and the nodes without room for new data, including this one.
+    /// Sets the free space state of the local disk, and the nodes (including this one) that lack space for new data.
     pub fn set_disk_room(&self, here: DiskRoom, short: BTreeSet<NodeId>) {
         self.shared.rooms.set(here, short);
     }
 
-    /// Sets which nodes take no log entries, because their disks are full.
+    /// Sets the nodes that accept no log entries because their disks are full.
     pub fn set_full_disks(&self, nodes: BTreeSet<NodeId>) {
         self.send(Event::Control(Input::FullDisks(nodes)));
     }
@@ -247,13 +247,13 @@ impl ShardHandle {
         self.send(Event::Control(Input::FeatureLevel(level)));
     }
 
-    /// Sets which voter should lead each shard, in place of all earlier preferences. Leaders on this node transfer
-    /// leadership to it once it is up to date. The number of a shard that is not named decides.
+    /// Sets the preferred leader of each shard, replacing all earlier preferences. Local leaders transfer leadership to
+    /// it once it has caught up. For shards that are not listed, the preference is derived from the shard ID.
     pub fn set_preferred_leaders(&self, preferred: BTreeMap<ShardId, ReplicaId>) {
         self.send(Event::Control(Input::PreferredLeaders(preferred)));
     }
 
-    /// Tells a replica whose own state cannot say it who the members of its shard are. Ignored by all others.
+    /// Supplies the shard's membership to a replica that cannot read it from its own state. Other replicas ignore it.
     pub fn name_members(&self, shard: ShardId, members: Vec<Replica>) {
         self.send(Event::Control(Input::NameMembers { shard, members }));
     }
@@ -263,7 +263,7 @@ impl ShardHandle {
         self.send(Event::Control(Input::TransferLeader { shard, to }));
     }
 
-    /// Asks another voter to lead the shard, if this node leads it. Each `attempt` asks another one.
+    /// Transfers leadership to another voter, if this node leads the shard. Each `attempt` picks a different voter.
     pub fn give_up_lead(&self, shard: ShardId, attempt: usize) {
         self.send(Event::Control(Input::GiveUpLead { shard, attempt }));
     }
@@ -282,20 +282,20 @@ impl ShardHandle {
         }
     }
 
-    /// Lets the replica here ask for votes now, unless it knows a leader. For a shard that was just made: nobody leads it,
-    /// and all would wait for their election timeouts.
+    /// Starts an election immediately, unless the local replica knows a leader. Used for newly created shards, which
+    /// would otherwise be leaderless until an election timeout.
     pub fn campaign(&self, shard: ShardId) {
         self.send(Event::Control(Input::Campaign { shard }));
     }
 
-    /// Reports the end of a requested fetch: `verified` if the whole snapshot is durable here and
+    /// Reports the outcome of a requested fetch: `verified` if the whole snapshot is durable locally and
     /// [`crate::Staging::finish`] succeeded.
     pub fn snapshot_fetched(&self, shard: ShardId, id: SnapshotId, verified: bool) {
         self.send(Event::Control(Input::SnapshotFetched { shard, id, verified }));
     }
 
-    /// Reports that the receiver of a snapshot that was created here is alive, with the file and the offset up to which
-    /// it has everything; zeros if unknown.
+    /// Reports that the receiver of an outgoing snapshot is alive, with the file and offset that it has reached; zeros
+    /// if unknown.
     pub fn snapshot_progress(&self, shard: ShardId, id: SnapshotId, place: (u32, u64)) {
         self.send(Event::Control(Input::SnapshotProgress { shard, id, place }));
     }
@@ -305,37 +305,37 @@ impl ShardHandle {
         self.shared.snapshots.clone()
     }
 
-    /// Makes rows of the meta family durable with the next log batch, such as a signer's record of what it is about to
-    /// sign.
+    /// Persists rows of the meta column family with the next log batch, such as a signer's record of what it is about
+    /// to sign.
     pub fn record_checkpoint(&self, rows: Vec<RowWrite>, completion: RowsCompletion) {
         let is_meta = |row: &RowWrite| row.family == Family::Meta;
-        assert!(rows.iter().all(is_meta), "only the meta family is open to others");
+        assert!(rows.iter().all(is_meta), "callers may only write the meta column family");
         self.send(Event::Rows { rows, completion });
     }
 
-    /// A shard's status on this node; `None` if it has no replica here. Role, term and leader are current; the lag is
+    /// A shard's status on this node; `None` if it has no local replica. Role, term and leader are current; the lag is
     /// as of the last change or [`ShardHandle::refresh`].
     pub fn status(&self, shard: ShardId) -> Option<Arc<ReplicaStatus>> {
         self.line(shard, StatusLine::current)
     }
 
-    /// Replaces the state of a shard's replica here with the leader's, because of `reason`. The replica keeps its log and
-    /// its vote. [`ShardHandle::damage`] says the reason until that is done.
+    /// Rebuilds the state of the local replica from the leader's. The replica keeps its log and its vote.
+    /// [`ShardHandle::damage`] returns `reason` until the rebuild is complete.
     pub fn replace_state(&self, shard: ShardId, reason: &str) {
         self.shared.damages.replace(shard, reason);
     }
 
-    /// The damage of a shard's replica here; `None` if none is known.
+    /// Describes the corruption of the local replica; `None` if none is known.
     pub fn damage(&self, shard: ShardId) -> Option<String> {
         self.shared.damages.detail(shard)
     }
 
-    /// True if the replica here is so damaged that it applies no entries.
+    /// True if the local replica has stopped applying entries because of corruption.
     pub fn is_apply_stopped(&self, shard: ShardId) -> bool {
         self.shared.damages.is_stopped(shard)
     }
 
-    /// The status of every shard on this node, by number.
+    /// The status of every shard on this node, ordered by shard ID.
     pub fn statuses(&self) -> Vec<Arc<ReplicaStatus>> {
         self.shared.statuses.read().values().map(StatusLine::current).collect()
     }
@@ -350,29 +350,28 @@ impl ShardHandle {
         self.leader(shard).is_some_and(|(role, ..)| role == Role::Leader)
     }
 
-    /// Writes that were proposed to a shard on this node since its start.
+    /// Number of writes proposed to a shard on this node since startup.
     pub fn writes_proposed(&self, shard: ShardId) -> u64 {
         self.line(shard, |line| line.gauges.writes.load(Ordering::Relaxed)).unwrap_or(0)
     }
 
-    /// Counts a read of the shard that this node answers.
+    /// Counts a read of the shard served by this node.
     pub fn count_read(&self, shard: ShardId) {
         self.line(shard, |line| line.gauges.reads.fetch_add(1, Ordering::Relaxed));
     }
 
-    /// Reads of a shard that this node answered since its start.
+    /// Number of reads of a shard served by this node since startup.
     pub fn reads_answered(&self, shard: ShardId) -> u64 {
         self.line(shard, |line| line.gauges.reads.load(Ordering::Relaxed)).unwrap_or(0)
     }
 
-    /// The vaults of a shard to which most writes were proposed here since the last call, at most 32, with about as many
-    /// as there were.
+    /// The shard's most written vaults on this node since the last call (at most 32), with estimated write counts.
     pub fn take_busy_vaults(&self, shard: ShardId) -> Vec<(VaultRef, u64)> {
         let gauges = self.line(shard, |line| line.gauges.clone());
         gauges.map(|gauges| gauges.vaults.take()).unwrap_or_default()
     }
 
-    /// True if the shard's rows here are a consistent state: a replica exists, has its first snapshot, and is not
+    /// True if the shard's local rows are a consistent state: a replica exists, has its first snapshot, and is not
     /// installing one.
     pub fn is_readable(&self, shard: ShardId) -> bool {
         let is_readable = |line: &StatusLine| {
@@ -382,7 +381,8 @@ impl ShardHandle {
         self.line(shard, is_readable).unwrap_or(false)
     }
 
-    /// Updates the status of every awake shard soon; that of the others is current. For slow background timers.
+    /// Asynchronously refreshes the status of every awake shard; the others are already current. For slow background
+    /// timers.
     pub fn refresh(&self) {
         self.send(Event::Refresh);
     }
@@ -397,17 +397,17 @@ impl ShardHandle {
         (self.shared.requests.used(), self.shared.messages.used())
     }
 
-    /// True once the driver is stopping; every request is refused from then on.
+    /// True once the driver is stopping; every request is rejected from then on.
     pub fn is_closed(&self) -> bool {
         self.shared.closed.load(Ordering::Acquire)
     }
 
-    /// Reads what is known of a shard's replica here.
+    /// Reads the status table entry of a shard.
     fn line<T>(&self, shard: ShardId, read: impl FnOnce(&StatusLine) -> T) -> Option<T> {
         self.shared.statuses.read().get(&shard).map(read)
     }
 
-    /// A stopped driver drops the event, which refuses the waiting request.
+    /// A stopped driver drops the event, which rejects the waiting request.
     fn send(&self, event: Event) {
         let _ = self.shared.sender.send(event);
     }
@@ -418,9 +418,9 @@ impl ShardHandle {
 struct Gauges {
     commit: AtomicU64,
     applied: AtomicU64,
-    /// Writes proposed here since the start.
+    /// Writes proposed on this node since startup.
     writes: AtomicU64,
-    /// Reads answered here since the start.
+    /// Reads served by this node since startup.
     reads: AtomicU64,
     vaults: BusyVaults,
     contact: Mutex<QuorumContact>,
@@ -434,7 +434,7 @@ pub(crate) struct StatusLine {
 }
 
 impl StatusLine {
-    /// A copy only for a shard that is written to.
+    /// The current status. Makes a copy only if the indexes have advanced.
     fn current(&self) -> Arc<ReplicaStatus> {
         let commit = self.status.commit.max(self.gauges.commit.load(Ordering::Relaxed));
         let applied = self.status.applied.max(self.gauges.applied.load(Ordering::Relaxed));
@@ -448,7 +448,7 @@ impl StatusLine {
     }
 }
 
-/// What is known of every shard's replica here.
+/// The status of every local replica.
 pub(crate) type StatusTable = RwLock<BTreeMap<ShardId, StatusLine>>;
 
 /// The driver's side of the table.
@@ -497,7 +497,7 @@ impl StatusWriter {
         self.changed(&[unreadable_status(shard)]);
     }
 
-    /// Records that a shard has no replica here any more.
+    /// Records that a shard no longer has a local replica.
     pub(crate) fn removed(&mut self, shard: ShardId) {
         self.gauges.remove(&shard);
         let removed = self.table.write().remove(&shard);
@@ -534,22 +534,22 @@ impl StatusWriter {
     }
 }
 
-/// Writes of a vault.
+/// The sampled write count of a vault.
 #[derive(Clone, Copy, Debug)]
 struct BusyVault {
     vault: VaultRef,
     count: u64,
-    /// How many of them may be those of vaults that had the line before.
+    /// Maximum overestimate of `count`, inherited from the evicted vault.
     uncertain: u64,
 }
 
-/// The busiest vaults since they were last taken. Most writes cost only some arithmetic; one in eight takes the lock, which
-/// nobody holds for long.
+/// Tracks the most written vaults with the Space-Saving algorithm (Metwally et al., 2005). Only one write in eight is
+/// sampled and briefly takes the lock.
 #[derive(Debug, Default)]
 struct BusyVaults(Mutex<Vec<BusyVault>>);
 
 impl BusyVaults {
-    /// Notes the shard's write with this number.
+    /// Records a write. `number` is the shard's write counter.
     fn note(&self, number: u64, vault: VaultRef) {
         if !is_sampled(number) {
             return;
@@ -560,12 +560,12 @@ impl BusyVaults {
         } else if lines.len() < BUSY_VAULTS_MAX {
             lines.push(BusyVault { vault, count: 1, uncertain: 0 });
         } else if let Some(least) = lines.iter_mut().min_by_key(|line| line.count) {
-            // The vault may have been counted before, in a line that it lost: at most as often as this one.
+            // The vault may have been counted and evicted before, but at most as often as the current minimum.
             *least = BusyVault { vault, count: least.count + 1, uncertain: least.count };
         }
     }
 
-    /// How many writes each of the busiest vaults had at least, about. Counting begins anew.
+    /// Returns an approximate lower bound on the writes of each tracked vault, and resets the counts.
     fn take(&self) -> Vec<(VaultRef, u64)> {
         let lines = mem::take(&mut *self.0.lock());
         let writes = |line: &BusyVault| (line.vault, (line.count - line.uncertain) * SAMPLED_PART);
@@ -573,7 +573,7 @@ impl BusyVaults {
     }
 }
 
-/// Chooses one number in eight without a pattern: clients may write to their vaults in turn.
+/// Selects one number in eight pseudo-randomly, because clients may write to their vaults round-robin.
 fn is_sampled(number: u64) -> bool {
     let mut mixed = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xD6E8_FEB8_6659_FD93);
@@ -589,12 +589,12 @@ mod tests {
         (0..writes).for_each(|number| vaults.note(number, VaultRef::new(1, vault_of(number))));
         let taken = vaults.take();
         assert!(taken.len() <= BUSY_VAULTS_MAX);
-        assert!(vaults.take().is_empty(), "they are counted anew");
+        assert!(vaults.take().is_empty(), "`take` resets the counts");
         taken.into_iter().map(|(vault, writes)| (vault.vault.0, writes)).collect()
     }
 
     #[test]
-    fn vaults_that_are_written_in_turn_count_alike() {
+    fn busy_vaults_counts_round_robin_writes_evenly() {
         for vaults in [2, 8, 16, 32] {
             let counted = counted(64_000, |number| number % vaults);
             assert_eq!(counted.len() as u64, vaults);
@@ -605,12 +605,12 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_vault_is_found_among_thousands() {
-        // Every other write is one of 5,000 vaults', in turn.
+    fn busy_vaults_finds_hot_vault_among_thousands() {
+        // Every other write goes to one of 5,000 vaults, round-robin.
         let counted = counted(100_000, |number| if number % 2 == 0 { 0 } else { number % 10_000 });
         let busiest = counted[&0];
         assert!((40_000..60_000).contains(&busiest), "{counted:?}");
         let others: u64 = counted.values().sum::<u64>() - busiest;
-        assert!(others < 10_000, "nothing is claimed that was not counted: {counted:?}");
+        assert!(others < 10_000, "counts of cold vaults are overestimated: {counted:?}");
     }
 }

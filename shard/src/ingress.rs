@@ -1,7 +1,7 @@
-//! Admission to the driver: which events there are, how much is accepted at once, and what when disks run out of space.
+//! Admission control for the driver: its event types, byte limits, and disk space checks.
 //!
-//! Owns the limits in bytes, the latest state of this node's and its peers' disks, and the guarantee that every request is
-//! answered once. Must never block a caller: what exceeds a limit is refused at once. Nor may it refuse what frees space.
+//! Every request is completed exactly once. Callers never block: a request over a limit is rejected immediately.
+//! Commands that add no data, and so may free space, are still admitted when disks run low.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::fair_queue::{Claim, ClaimGuard};
 
 /// Bytes charged for a request or message in addition to its payload.
 pub(crate) const OVERHEAD_BYTES: usize = 256;
-/// Bytes of unanswered requests to its own shards above which a node refuses further ones.
+/// Bytes of in-flight requests to local shards above which a node rejects new ones.
 pub const IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 #[derive(Debug)]
@@ -41,16 +41,16 @@ impl Gauge {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Takes bytes if they fit, or if nothing is taken yet: a single large request must be accepted.
+    /// Acquires bytes if they fit, or if the gauge is empty: a single oversized request must be admitted.
     pub(crate) fn take(self: &Arc<Gauge>, bytes: usize) -> Option<Permit> {
         let before = self.used.fetch_add(bytes, Ordering::Relaxed);
         let permit = Permit { gauge: self.clone(), bytes };
-        // A refused permit returns its bytes when it is dropped here.
+        // A rejected permit releases its bytes when it is dropped here.
         (before == 0 || before + bytes <= self.bytes_max).then_some(permit)
     }
 }
 
-/// Bytes taken from a gauge until this is dropped.
+/// Bytes acquired from a gauge; released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
     gauge: Arc<Gauge>,
@@ -66,22 +66,22 @@ impl Drop for Permit {
 /// The nodes whose disks are low on space.
 #[derive(Debug, Default)]
 pub(crate) struct DiskRooms {
-    /// While this is false, which is nearly always, nothing below is checked.
+    /// Fast path: while this is false, which is nearly always, the other fields are not checked.
     is_any_short: AtomicBool,
     is_full_here: AtomicBool,
-    /// Nodes without room for new data, including this one.
+    /// Nodes that lack space for new data, including this one.
     short: RwLock<BTreeSet<NodeId>>,
 }
 
 impl DiskRooms {
-    /// Sets the state of this node's disk, and all nodes without room for new data.
+    /// Sets the state of the local disk, and the nodes that lack space for new data.
     pub(crate) fn set(&self, here: DiskRoom, short: BTreeSet<NodeId>) {
         self.is_full_here.store(here == DiskRoom::Full, Ordering::Relaxed);
         self.is_any_short.store(here != DiskRoom::Ample || !short.is_empty(), Ordering::Relaxed);
         *self.short.write() = short;
     }
 
-    /// True while this node's disk only accepts what keeps the node running.
+    /// True while the local disk only accepts the writes needed to keep the node running.
     pub(crate) fn is_full_here(&self) -> bool {
         self.is_full_here.load(Ordering::Relaxed)
     }
@@ -91,8 +91,8 @@ impl DiskRooms {
         !self.is_any_short.load(Ordering::Relaxed)
     }
 
-    /// True if a shard that this node leads must refuse a command: it adds data and most voters have no room for it, or
-    /// this node cannot write anything more.
+    /// True if a shard that this node leads must reject a command: it adds data and no quorum has space for it, or the
+    /// local disk is full.
     pub(crate) fn refuses(&self, shard: &ReplicaStatus, adds_data: bool) -> bool {
         if self.is_full_here() {
             return true;
@@ -106,7 +106,7 @@ impl DiskRooms {
         with_room * 2 <= shard.voters.len()
     }
 
-    /// Drops the messages that this node cannot store. Raft sends their content again.
+    /// Drops the messages that this node cannot store. Raft retransmits them.
     pub(crate) fn admit(&self, messages: &mut Vec<RaftMessage>) {
         if self.is_full_here() {
             messages.retain(|message| !brings_data(&message.payload));
@@ -114,10 +114,10 @@ impl DiskRooms {
     }
 }
 
-/// Called with the only answer.
+/// Called exactly once with the result.
 pub(crate) type Completion<T> = Box<dyn FnOnce(Result<T, Refusal>) + Send>;
 
-/// A caller that waits for an answer. If dropped unanswered, it answers with the refusal given at its creation.
+/// A caller waiting for a result. If dropped before completion, it completes with `when_dropped`.
 pub(crate) struct Waiter<T> {
     completion: Option<Completion<T>>,
     when_dropped: Refusal,
@@ -134,13 +134,13 @@ impl<T> Waiter<T> {
         Waiter { completion: Some(completion), when_dropped, _permit: permit, claim: None }
     }
 
-    /// Keeps a proposal's claim until the caller is answered.
+    /// Holds a proposal's claim until the request completes.
     pub(crate) fn hold(&mut self, claim: ClaimGuard) {
         self.claim = Some(claim);
     }
 
     pub(crate) fn answer(mut self, outcome: Result<T, Refusal>) {
-        let completion = self.completion.take().expect("a request is answered once");
+        let completion = self.completion.take().expect("a request completes only once");
         completion(outcome);
     }
 }
@@ -158,7 +158,7 @@ pub(crate) type WriteWaiter = Waiter<AppliedCommand>;
 /// A linearizable read's waiting caller.
 pub(crate) type ReadWaiter = Waiter<u64>;
 
-/// An encoded command on its way to a shard's log.
+/// An encoded command waiting to be appended to a shard's log.
 pub(crate) struct Proposal {
     pub(crate) command: Vec<u8>,
     /// Monotonic milliseconds after which it is not proposed.
@@ -166,20 +166,20 @@ pub(crate) struct Proposal {
     pub(crate) waiting: WriteWaiter,
 }
 
-/// Work that has a shard's rows for itself. It begins once everything before it is written and applied.
+/// Work that needs exclusive access to a shard's rows. It starts once all earlier work is written and applied.
 pub(crate) enum ExclusiveJob {
     /// Replace the shard's state.
     Install(Box<InstallSnapshot>),
-    /// Delete everything of a replica that has ended.
+    /// Delete all data of a stopped replica.
     Destroy(StoppedReplica),
-    /// Delete a vault that the shard gave up.
+    /// Delete a vault that the shard has released.
     DeleteReleased(ReleasedVault),
-    /// Make a replica that has ended the only one of its shard.
+    /// Make a stopped replica the sole member of its shard.
     Recover(QuorumRecovery),
 }
 
-/// Events for the driver. The channel has no limit of its own, so that stages can always report back; everything from
-/// outside has taken its bytes from a [`Gauge`] before.
+/// Events for the driver. The channel is unbounded so that the stages can always report back; external events have
+/// already acquired their bytes from a [`Gauge`].
 pub(crate) enum Event {
     Propose {
         shard: ShardId,
@@ -206,17 +206,17 @@ pub(crate) enum Event {
         rows: Vec<RowWrite>,
         completion: RowsCompletion,
     },
-    /// Starts, changes and results of work elsewhere: passed to the core unchanged.
+    /// Replica starts, configuration changes and results of background work. Passed to the core unchanged.
     Control(Input),
     /// A request needs this shard's leader: its replica is opened or woken.
     Wake(ShardId),
-    /// This replica was removed from its shard: end it, then delete it.
+    /// This replica was removed from its shard: stop it, then delete it.
     Remove(StoppedReplica),
-    /// Delete a vault that was given up and lives elsewhere.
+    /// Delete the local data of a moved vault.
     DeleteReleased(ReleasedVault),
-    /// The majority of the shard is lost for good: this replica goes on alone.
+    /// The shard has permanently lost its quorum: make this replica the sole voter.
     Recover(QuorumRecovery),
-    /// The rows of a replica that ended for that are as they should be: start it again.
+    /// Quorum recovery has rewritten the replica's rows: restart it.
     Recovered(ShardId),
     /// The log stage has finished this many batches.
     Logged {
@@ -238,9 +238,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_gauge_refuses_what_does_not_fit_and_gives_back() {
+    fn gauge_rejects_excess_and_releases_on_drop() {
         let gauge = Gauge::new(100);
-        let large = gauge.take(300).expect("alone, anything passes");
+        let large = gauge.take(300).expect("an empty gauge admits any size");
         assert!(gauge.take(1).is_none());
         drop(large);
         let first = gauge.take(60).expect("fits");
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unanswered_caller_is_refused_once() {
+    fn dropped_waiter_is_rejected_once() {
         let (sender, receiver) = crossbeam::channel::unbounded();
         let gauge = Gauge::new(100);
         let make = || {

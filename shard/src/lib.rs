@@ -1,7 +1,8 @@
-//! Executes what the core decides: the database, the log, applying, reading, threads.
+//! The shard runtime: runs the I/O-free core on threads and RocksDB.
 //!
-//! Owns everything between [`ledger_shard_core::NodeCore`] and the disk. Must never decide anything
-//! about consensus or state: effects are executed as they come.
+//! This crate is everything between [`ledger_shard_core::NodeCore`] and the disk: the store, the Raft log, the apply
+//! thread, reads and snapshots. It makes no decisions about consensus or state, and executes the core's effects in
+//! order.
 
 mod apply_queue;
 mod apply_worker;
@@ -25,7 +26,7 @@ mod store;
 mod threads;
 mod vault_blocks;
 
-/// A point at which a test can end a real process; expands to nothing without the feature `failpoints`.
+/// A fail point at which a test can crash the process. Expands to nothing without the `failpoints` feature.
 macro_rules! crash_point {
     ($name:literal) => {
         #[cfg(feature = "failpoints")]
@@ -34,8 +35,8 @@ macro_rules! crash_point {
 }
 use crash_point;
 
-/// A point at which a test can stop or end the process; nothing in a build without the feature. The printed line tells
-/// the test that the point was reached.
+/// A fail point at which a test can pause or crash the process. The log line tells the test that the point was reached.
+/// Expands to nothing without the `failpoints` feature.
 macro_rules! fail_point {
     ($name:literal) => {
         #[cfg(feature = "failpoints")]
@@ -117,13 +118,13 @@ pub use ledger_shard_core::snapshot::{SnapshotFile, SnapshotId, SnapshotManifest
 pub use ledger_shard_core::view::{Family, RowWrite, StateView};
 pub use ledger_shard_core::{CoreConfig, message_checksum};
 
-/// Ends the process with a reason. Called when continuing could break a guarantee: a write or sync failed, a state
-/// machine stopped, a thread panicked.
+/// A fatal error handler that terminates the process. Called when continuing could break a guarantee: a write or sync
+/// failed, a state machine stopped, or a thread panicked.
 #[derive(Clone)]
 pub struct Fatal(Arc<dyn Fn(&str) -> Infallible + Send + Sync>);
 
 impl Fatal {
-    /// Uses this function to end the process; it gets the reason and cannot return.
+    /// Wraps a function that receives the reason and terminates the process. It cannot return.
     pub fn new(end: impl Fn(&str) -> Infallible + Send + Sync + 'static) -> Fatal {
         Fatal(Arc::new(end))
     }
@@ -136,7 +137,7 @@ impl Fatal {
 /// The [`Fatal`] of a server: logs the reason and aborts.
 pub fn abort_process() -> Fatal {
     Fatal::new(|reason| {
-        tracing::error!(reason, "the node cannot go on");
+        tracing::error!(reason, "fatal error; aborting process");
         std::process::abort()
     })
 }

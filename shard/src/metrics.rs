@@ -1,6 +1,4 @@
-//! The shard's own metrics.
-//!
-//! Owns plain counters and their snapshot. Must never know how they are exported.
+//! Metrics of the shard runtime: plain atomic counters and point-in-time readings. The node exports them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -9,9 +7,9 @@ use ledger_shard_core::refused_message::MessageFault;
 /// Buckets of [`MetricsReading::shards_per_sync`].
 pub const SYNC_BUCKETS: usize = 12;
 
-/// A number that threads change and others read.
+/// An atomic value that is shared between threads.
 pub trait Counter {
-    /// What reading it returns.
+    /// The type of a reading.
     type Value;
 
     /// The current value.
@@ -42,8 +40,8 @@ impl<C: Counter, const N: usize> Counter for [C; N] {
     }
 }
 
-/// Declares counters, each in one line: a struct that threads add to, and one with the values at one moment, which
-/// `snapshot` returns.
+/// Declares counters, one per line. Generates a struct of atomics, and a struct of plain values that `snapshot`
+/// returns.
 #[macro_export]
 macro_rules! counters {
     (
@@ -73,9 +71,9 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Counters that the driver's threads add to.
+    /// Counters updated by the driver's threads.
     Metrics,
-    /// The counters at one moment. All except the backlog and the last step only grow.
+    /// A point-in-time reading of the counters. All are cumulative except the backlog and the last step.
     #[allow(missing_docs, reason = "most are named after what they count")]
     MetricsReading,
     {
@@ -86,10 +84,9 @@ counters! {
         /// Syncs of the log.
         syncs: AtomicU64,
         sync_ns: AtomicU64,
-        /// Syncs for which it was measured how long the disk took.
+        /// Syncs whose disk time was measured.
         disk_syncs: AtomicU64,
-        /// Nanoseconds that the disk took for these: without the time in which it was done or not yet asked, and the
-        /// thread waited for a processor.
+        /// Disk time of these syncs in nanoseconds, excluding the time that the thread waited for a CPU.
         disk_sync_ns: AtomicU64,
         sync_ns_max: AtomicU64,
         /// Syncs by the number of shards that waited for them: bucket `i` counts those with `2^i` up to `2^(i+1)-1` shards,
@@ -111,17 +108,17 @@ counters! {
         reads: AtomicU64,
         /// Linearizable reads that a leader lease confirmed.
         lease_reads: AtomicU64,
-        /// Requests refused because of the limit on bytes in flight.
+        /// Requests rejected because of the limit on bytes in flight.
         refused_busy: AtomicU64,
-        /// Requests that the core refused.
+        /// Requests that the core rejected.
         refused: AtomicU64,
         messages_in: AtomicU64,
         messages_out: AtomicU64,
-        /// Raft heartbeats among them.
+        /// Raft heartbeats among the outgoing messages.
         heartbeats_out: AtomicU64,
         /// Raft messages dropped because of the limit on queued bytes.
         messages_dropped: AtomicU64,
-        /// Rejected Raft messages, by the kind of their fault: see [`MessageFault::NAMES`].
+        /// Rejected Raft messages, by reason: see [`MessageFault::NAMES`].
         messages_refused: [AtomicU64; MessageFault::NAMES.len()],
         /// Snapshots created for other replicas.
         snapshots_created: AtomicU64,
@@ -138,13 +135,13 @@ counters! {
         log_entries_truncated: AtomicU64,
         /// Hibernated shards that were opened.
         shards_opened: AtomicU64,
-        /// How often rows of a replica could not be read or applied.
+        /// Number of times that a replica was found corrupt by a read or by apply.
         replicas_damaged: AtomicU64,
-        /// How often a damaged replica got a new state.
+        /// Number of rebuilds of corrupt replicas.
         replicas_rebuilt: AtomicU64,
         /// Replicas deleted because they were removed from their shards.
         replicas_destroyed: AtomicU64,
-        /// Bytes of rows read only to detect damage.
+        /// Bytes of rows read by the scrub.
         scrubbed_bytes: AtomicU64,
         /// Monotonic milliseconds of the last step: shows whether the driver is stuck.
         last_step_ms: AtomicU64,

@@ -1,7 +1,7 @@
-//! Letting a replica go on alone because the majority of its shard is lost for good.
+//! Quorum recovery: makes a surviving replica the sole member of a shard that has permanently lost its quorum.
 //!
-//! Owns the steps on disk. Until the last one the replica is what it was, so a crash loses nothing and the steps are
-//! repeated. Must never run while the replica does.
+//! This module performs the on-disk steps, while the replica is stopped. Its membership changes only in the last step,
+//! so after a crash nothing is lost and the steps are run again.
 
 use std::collections::BTreeSet;
 
@@ -33,23 +33,23 @@ const ENTRIES_PER_BATCH: usize = 1024;
 /// Vaults whose rows are changed as one batch.
 const VAULTS_PER_BATCH: usize = 1024;
 
-/// Why a replica cannot go on alone. It stays what it was.
+/// A failed quorum recovery. The replica keeps its membership.
 #[derive(Debug, Error)]
 pub(crate) enum RecoveryError {
-    /// Its rows cannot be read.
+    /// The replica's rows cannot be read.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// The table of its vaults cannot be read.
+    /// The shard's table of owned vaults cannot be read.
     #[error(transparent)]
     Vaults(#[from] SnapshotError),
-    /// A vault's row cannot be read at the moment.
-    #[error("a vault: {0}")]
+    /// A vault's row is temporarily unreadable.
+    #[error("failed to read vault row: {0}")]
     Vault(#[from] QueryError),
-    /// A snapshot was to replace its state, and is not installed to its end.
-    #[error("its state is half replaced by a snapshot")]
+    /// A snapshot installation is unfinished.
+    #[error("the replica has an unfinished snapshot installation")]
     Incomplete,
-    /// The end of its log cannot be applied.
-    #[error("the end of its log: {0}")]
+    /// The log tail cannot be applied.
+    #[error("failed to apply log tail: {0}")]
     Apply(String),
     /// The database failed.
     #[error(transparent)]
@@ -62,17 +62,18 @@ impl From<ShardRowsError> for RecoveryError {
     }
 }
 
-/// A replica that goes on alone.
+/// A replica undergoing quorum recovery.
 pub(crate) struct LoneReplica<'a> {
     pub(crate) store: &'a Store,
     pub(crate) node: NodeId,
-    /// The state machine, which must read the changed rows again.
+    /// The state machine, which must reload the changed rows.
     pub(crate) applier: &'a Mutex<Applier>,
     pub(crate) recovery: QuorumRecovery,
 }
 
 impl LoneReplica<'_> {
-    /// Makes the replica the only one of its shard. False if it is already, or if the node has another one.
+    /// Makes the replica the sole member of its shard. Returns false if it already is, or if the node has a different
+    /// replica.
     pub(crate) fn run(&self) -> Result<bool, RecoveryError> {
         let replica = load_shard(self.store, self.node, self.recovery.shard)?;
         if !self.recovery.is_due(&replica) {
@@ -103,7 +104,7 @@ impl LoneReplica<'_> {
             if damaged.is_empty() {
                 return Err(RecoveryError::Apply(detail));
             }
-            error!(?damaged, detail, "the last commands for some vaults are left out");
+            error!(?damaged, detail, "skipping unapplied commands of corrupt vaults");
             self.apply(replica, &self.without(entries, &damaged)?)?;
         }
         Ok(())
@@ -123,8 +124,8 @@ impl LoneReplica<'_> {
         Ok(())
     }
 
-    /// The vaults in these entries whose commands cannot be applied: any row that they need may be damaged. Errors if the
-    /// entries fail without them as well.
+    /// Finds the vaults whose commands in these entries fail to apply; any row that they need may be corrupt. Returns
+    /// an error if the entries also fail without them.
     fn damaged_vaults(
         &self,
         replica: &ReplicaBoot,
@@ -145,7 +146,7 @@ impl LoneReplica<'_> {
         })
     }
 
-    /// Applies some entries and writes nothing. The state machine reads everything again afterwards.
+    /// Applies entries as a dry run, then resets the state machine's caches.
     fn try_apply(&self, replica: &ReplicaBoot, entries: &[LogEntry]) -> Result<(), String> {
         let committed = self.recovery.committed(replica, entries);
         let (mut applier, mut output) = (self.applier.lock(), ApplyOutput::default());
@@ -179,9 +180,9 @@ impl LoneReplica<'_> {
                 let row = match query::stored_row(&view, vault) {
                     Ok(row) => row,
                     Err(error) if is_passing(&error.to_string()) => return Err(error.into()),
-                    // Nobody can use it, whatever its row says. The others must not wait for it.
+                    // The vault is unusable regardless of its row, and must not block the others.
                     Err(error) => {
-                        error!(%vault, %error, "a vault cannot be read, and stays closed");
+                        error!(%vault, %error, "failed to read vault; it remains closed");
                         continue;
                     }
                 };
@@ -196,8 +197,8 @@ impl LoneReplica<'_> {
         Ok(())
     }
 
-    /// Gives the replica its new members and an empty log: new ones get a snapshot, and none of them replays entries that
-    /// were applied without a majority.
+    /// Writes the new membership and an empty log. New members then receive a snapshot, and never replay entries that
+    /// were applied without a quorum.
     fn detach(&self) -> Result<(), RecoveryError> {
         let shard = self.recovery.shard;
         let key = shard_row_key(shard);
@@ -209,7 +210,8 @@ impl LoneReplica<'_> {
         let mut batch = self.store.batch(0);
         replace_beginning(&mut batch, shard, &hard_state, &local);
         batch.put(Family::Vaults, &key, &self.recovery.shard_row(&row).encode());
-        // Its log may have lost entries. Others would give them back before it votes again, but there are none.
+        // The log may have lost entries. Peers would normally restore them before the replica votes again, but none
+        // remain.
         let promise = PromiseRow { term: hard_state.term, lost_term: 0 };
         batch.put(Family::Meta, &promise_key(shard), &promise.encode());
         batch.write()?;

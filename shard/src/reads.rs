@@ -1,8 +1,8 @@
-//! Reads of state, on the caller's own thread, without the driver.
+//! State reads, executed on the caller's thread without involving the driver.
 //!
-//! Owns the mapping from [`StateView`] to RocksDB; which view of the rows a read sees: one snapshot per call, none for
-//! point reads, or the store itself under the state machine's lock for proofs of the tip; and the cache of earlier heights'
-//! trees. Must never write, nor decide whether a read is fresh enough: a lease or [`crate::ShardHandle::read`] does that.
+//! Implements [`StateView`] on RocksDB. A query reads from one RocksDB snapshot per call; point reads need no snapshot;
+//! proofs of the tip read the live store under the state machine's lock. State trees of earlier heights are cached.
+//! This module never writes, and does not check freshness: that is done by a lease or [`crate::ShardHandle::read`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -45,12 +45,12 @@ impl<'a> StoreView<'a> {
         StoreView { store, snapshot: None }
     }
 
-    /// The rows as they are now, for as long as the view lives. Short-lived: a long-lived view delays compaction.
+    /// A RocksDB snapshot of the current rows. Drop it soon: a long-lived view delays compaction.
     pub fn pinned(store: &'a Store) -> StoreView<'a> {
         StoreView { store, snapshot: Some(store.db().snapshot()) }
     }
 
-    /// Visits a long range that will not be read again soon, without displacing the block cache.
+    /// Scans a long range without filling the block cache.
     pub(crate) fn scan_cold(
         &self,
         family: Family,
@@ -107,7 +107,7 @@ impl StateView for StoreView<'_> {
     }
 }
 
-/// Lets a test make reads of all families, or of one, fail as they do when the process may open no more files.
+/// Fail point that simulates file descriptor exhaustion for reads of one or all column families.
 #[allow(clippy::unnecessary_wraps, reason = "it fails only with fail points")]
 fn simulated_shortage(_family: Family) -> Result<(), ReadFault> {
     #[cfg(feature = "failpoints")]
@@ -128,15 +128,16 @@ pub(crate) fn scan(
     visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
 ) -> Result<(), StoreError> {
     let view = match family {
-        // Before a damaged block of these rows is emptied, its readers must end. Only snapshots can be counted.
+        // A corrupt block of these rows can be emptied only after its readers finish, and only snapshots can be
+        // counted.
         Family::Vaults => StoreView::pinned(store),
         _ => StoreView::live(store),
     };
     store.scan(view.options(), family, range, visit)
 }
 
-/// Reads up to `bytes_max` bytes of rows only to verify their checksums, without the block cache. Returns their size,
-/// and where the rest starts, if there is any.
+/// Reads up to `bytes_max` bytes of rows to verify their checksums, bypassing the block cache. Returns the bytes read
+/// and the key to resume from, if any.
 pub(crate) fn read_piece(
     store: &Store,
     family: Family,
@@ -186,8 +187,8 @@ pub(crate) fn last_key(
     rows.seek_to_last();
     let mut last = rows.key().map(<[u8]>::to_vec);
     if rows.status().is_err() {
-        // Seeking backwards reads the first block of a file even if all its rows are deleted, and that block may be the
-        // damaged one. Reading forwards skips it.
+        // A backward seek reads the first block of a file even if all its rows are deleted, and that block may be the
+        // corrupt one. A forward scan skips it.
         last = None;
         scan(store, family, range, &mut |key, _| {
             last = Some(key.to_vec());
@@ -222,7 +223,7 @@ impl StateReader {
         StateReader { store, applier, past, damages }
     }
 
-    /// Passes a result on. If rows cannot be read, the damage is reported so that they are rebuilt.
+    /// Returns the result unchanged. Reports unreadable rows as corruption, so that the replica is rebuilt.
     fn seen<T>(&self, vault: VaultRef, answer: Result<T, QueryError>) -> Result<T, QueryError> {
         if let Err(QueryError::Fault(fault)) = &answer {
             let detail = fault.to_string();
@@ -306,7 +307,7 @@ impl StateReader {
         self.seen(query.vault, query::relationships(&self.view(), query, limits))
     }
 
-    /// A page of everything that a vault held at one height, and the cursor of the next one.
+    /// A page of a vault's full content at one height, and the cursor for the next page.
     pub fn content(
         &self,
         query: ContentQuery,
@@ -440,7 +441,7 @@ impl StateReader {
         self.with_past(vault, height, |tree, view| tree.prove_list(view, request, sizes))
     }
 
-    /// Uses the tree of a height, from the cache or newly opened. The lock is not held meanwhile.
+    /// Runs `work` on the tree of a height, cached or newly opened, without holding the cache's lock.
     fn with_past<T>(
         &self,
         vault: VaultRef,
@@ -461,7 +462,7 @@ impl StateReader {
     }
 }
 
-/// The shard that owns a vault here, if that can be read.
+/// The local shard that owns a vault, if its row is readable.
 pub(crate) fn owner_of(store: &Store, vault: VaultRef) -> Option<ShardId> {
     Some(query::stored_row(&StoreView::live(store), vault).ok()?.owner)
 }

@@ -1,6 +1,4 @@
-//! Logging of rejected messages from other nodes.
-//!
-//! Owns the rate: a faulty node or network may cause thousands per second. Must never decide what is rejected.
+//! Rate-limited logging of rejected Raft messages. A faulty node or network may cause thousands per second.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +7,7 @@ use ledger_shard_core::refused_message::{MessageFault, RefusedMessage};
 
 use crate::metrics::Metrics;
 
-/// Milliseconds between two log lines.
+/// Minimum interval between log lines, in milliseconds.
 const REPORT_EVERY_MS: u64 = 1_000;
 
 /// Counts all rejected messages and logs some.
@@ -23,7 +21,7 @@ impl Refusals {
         Refusals { metrics, reported_ms: None }
     }
 
-    /// Records what a step rejected at this time of the monotonic clock.
+    /// Records the messages that a step rejected. `now_ms` is monotonic.
     pub(crate) fn note(&mut self, refused: &[RefusedMessage], now_ms: u64) {
         for RefusedMessage { shard, from, fault } in refused {
             self.metrics.messages_refused[fault.number()].fetch_add(1, Ordering::Relaxed);
@@ -33,7 +31,7 @@ impl Refusals {
                 self.reported_ms.is_none_or(|reported| now_ms >= reported + REPORT_EVERY_MS);
             if is_due && !is_expected {
                 self.reported_ms = Some(now_ms);
-                tracing::warn!(%shard, %from, %fault, "refused a message of another node");
+                tracing::warn!(%shard, %from, %fault, "rejected Raft message from peer");
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Periodically reads all data to detect damage.
+//! Background scrub: periodically reads all data, at a limited rate, to detect corruption.
 //!
-//! Owns the rate and the order: one replica after the other, so that damage has a shard that can repair it. Must never
-//! hold a view of the database while it waits, nor check what rows say: RocksDB verifies the checksums.
+//! Replicas are scrubbed one at a time, so that corruption is attributed to a shard that can repair it. The scrub
+//! relies on RocksDB's checksums and does not interpret rows. It holds no database view while it sleeps.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -25,33 +25,33 @@ use crate::vault_blocks::{NotRepaired, VaultBlocks};
 const PIECE_BYTES: u64 = 256 << 10;
 /// Bytes charged for seeking to a range, so that many small vaults are also read slowly.
 const RANGE_BYTES: u64 = 4 << 10;
-/// Bytes charged for each shard, so that a pass over thousands of empty ones is no continuous load.
+/// Bytes charged for each shard, so that a pass over thousands of empty shards is not a continuous load.
 const SHARD_BYTES: u64 = 64 << 10;
 /// Pause between two passes.
 const PASS_PAUSE: Duration = Duration::from_secs(10);
-/// Bytes per second after damage was found: data next to it may be damaged as well.
+/// Scrub rate after corruption was found, since adjacent data may be corrupt too.
 const URGENT_BYTES_PER_SECOND: u64 = 64 << 20;
-/// If the thread gets no processor for this long after a pause, others need them,
+/// Scheduler wait time after a pause above which the CPUs count as busy.
 const BUSY_WAIT_NS: u64 = 1_000_000;
-/// and the pause becomes this many times as long.
+/// Factor by which a pause is lengthened while the CPUs are busy.
 const BUSY_FACTOR: u32 = 8;
-/// Pause between checks whether damage was found.
+/// Interval between checks for newly found corruption.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Consecutive checks that find unflushed rows before the node stops: its disk does not accept them.
+/// Consecutive checks with an overdue flush after which the node aborts, because its disk is not accepting writes.
 const FLUSH_MISSES_MAX: u32 = 30;
 
-/// What is read, and where damage is reported.
+/// The scrub of one store.
 pub(crate) struct Scrub<'a> {
     pub(crate) store: &'a Store,
     pub(crate) damages: &'a DamagedReplicas,
     pub(crate) metrics: &'a Metrics,
     pub(crate) fatal: &'a Fatal,
-    /// 0 to read only after damage was found.
+    /// Scrub rate; 0 to scrub only after corruption was found.
     pub(crate) bytes_per_second: u64,
-    /// Waits for this time. True if the node stops.
+    /// Sleeps for the given time. Returns true if the node is shutting down.
     pub(crate) wait: &'a dyn Fn(Duration) -> bool,
-    /// For how long this thread has waited for a processor, in nanoseconds.
+    /// Returns this thread's total scheduler wait time, in nanoseconds.
     pub(crate) processor_wait_ns: &'a dyn Fn() -> u64,
 }
 
@@ -59,14 +59,14 @@ pub(crate) struct Scrub<'a> {
 struct Shutdown;
 
 impl Scrub<'_> {
-    /// Reads everything repeatedly until the node stops.
+    /// Scrubs repeatedly until the node shuts down.
     pub(crate) fn run(&self) {
         let (mut seen, mut rebuilt, mut rested, mut misses) = (0, 0, Duration::ZERO, 0);
         let mut are_own_rows_damaged = false;
         while !(self.wait)(POLL_INTERVAL) {
             misses = if self.store.is_flush_missing() { misses + 1 } else { 0 };
             if misses > FLUSH_MISSES_MAX {
-                self.fatal.end("the database cannot write its files");
+                self.fatal.end("the database failed to flush its memtables to disk");
             }
             rested += POLL_INTERVAL;
             let counted = self.metrics.snapshot();
@@ -78,13 +78,13 @@ impl Scrub<'_> {
             };
             let passed = if rate > 0 {
                 (seen, rested) = (found, Duration::ZERO);
-                // Nobody can repair the node's own rows, so once is enough.
+                // Node-local rows cannot be repaired, so they are reported only once.
                 self.pass(rate).and_then(|()| {
                     are_own_rows_damaged = are_own_rows_damaged || self.own_rows(rate)?;
                     Ok(())
                 })
             } else if counted.replicas_rebuilt > rebuilt {
-                // A damaged block may have waited for that replica.
+                // The repair of a corrupt block may have been waiting for that rebuild.
                 self.shared_rows(URGENT_BYTES_PER_SECOND)
             } else {
                 Ok(())
@@ -97,11 +97,11 @@ impl Scrub<'_> {
     }
 
     fn pass(&self, rate: u64) -> Result<(), Shutdown> {
-        // Without the list of shards the damage cannot be reported.
+        // Without the list of shards, corruption cannot be attributed.
         let shards = StoredShards::find(self.store).unwrap_or_default().with_state;
         let mut rebuilt = None;
         for shard in shards {
-            // At the beginning, and whenever a replica was rebuilt for which a damaged block may have waited.
+            // Runs first, and after every rebuild, which may have unblocked the repair of a corrupt block.
             let now = self.metrics.snapshot().replicas_rebuilt;
             if rebuilt.replace(now) != Some(now) {
                 self.shared_rows(rate)?;
@@ -123,7 +123,8 @@ impl Scrub<'_> {
         Ok(())
     }
 
-    /// Reads the family that has rows of all shards, and repairs its damaged blocks. Those that must stay are passed over.
+    /// Scrubs the column family that all shards share, and repairs its corrupt blocks. Skips those that cannot be
+    /// repaired yet.
     fn shared_rows(&self, rate: u64) -> Result<(), Shutdown> {
         let blocks = self.vault_blocks();
         let (mut next, mut is_readable) = (Some(Vec::new()), true);
@@ -137,7 +138,7 @@ impl Scrub<'_> {
                     Ok(()) => Some(from),
                     Err(NotRepaired::Stopped) => return Err(Shutdown),
                     Err(reason) => {
-                        warn!(%reason, "damaged vault rows are not repaired yet");
+                        warn!(%reason, "cannot repair corrupt vault rows yet");
                         self.report(reason);
                         is_readable = false;
                         blocks.behind(&at)
@@ -165,22 +166,22 @@ impl Scrub<'_> {
         }
     }
 
-    /// Reads the rows of the node itself. True if they are damaged, which the log says: no other node has them.
+    /// Scrubs the node-local rows. Logs an error and returns true if they are corrupt: no other node has a copy.
     fn own_rows(&self, rate: u64) -> Result<bool, Shutdown> {
         // Their keys are text.
         let all = (Vec::new(), vec![u8::MAX]);
         match self.range(Family::Meta, all, rate)? {
             Err(error) if !is_passing(&error.to_string()) => {
-                let advice = "replace its disk while all other nodes are ready";
-                error!(%error, advice, "rows of the node itself are damaged: it may not start again");
+                let advice = "replace this node's disk while all other nodes are ready";
+                error!(%error, advice, "node-local rows are corrupt; the node may fail to restart");
                 Ok(true)
             }
             _ => Ok(false),
         }
     }
 
-    /// Reads the state of a shard; the inner error describes the damage. [`Scrub::shared_rows`] has read its table, which
-    /// may still be hidden by a block that waits for other shards.
+    /// Scrubs the state of a shard; the inner error describes the corruption. [`Scrub::shared_rows`] has read its
+    /// table, which may still be hidden by a corrupt block whose repair waits for other shards.
     fn state(&self, shard: ShardId, rate: u64) -> Result<Result<(), String>, Shutdown> {
         let (first, end) = owned_rows_range(shard);
         let lines = match self.vault_blocks().lines(shard, &(first..end)) {
@@ -218,20 +219,20 @@ impl Scrub<'_> {
         Ok(Ok(()))
     }
 
-    /// Counts what was read, and waits for as long as that may take.
+    /// Counts the bytes read and throttles accordingly.
     fn account(&self, bytes: u64, rate: u64) -> Result<(), Shutdown> {
         self.metrics.scrubbed_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.pace(bytes + RANGE_BYTES, rate)
     }
 
-    /// Waits for as long as reading this many bytes may take.
+    /// Sleeps for the time that this many bytes take at `rate`.
     fn pace(&self, bytes: u64, rate: u64) -> Result<(), Shutdown> {
         let pause = bytes.saturating_mul(1_000_000) / rate;
         if self.rest(Duration::from_micros(pause), rate) { Err(Shutdown) } else { Ok(()) }
     }
 
-    /// Waits before the next piece; longer while the processors are busy, unless damage was found. True if the node
-    /// stops.
+    /// Sleeps before the next chunk; longer while the CPUs are busy, unless corruption was found. Returns true if the
+    /// node is shutting down.
     fn rest(&self, pause: Duration, rate: u64) -> bool {
         let before_ns = (self.processor_wait_ns)();
         if (self.wait)(pause) {
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_to_the_nodes_own_rows_is_found_before_its_next_start() {
+    fn scrub_detects_corrupt_node_local_rows() {
         let (directory, store) = new_store();
         let value: Vec<u8> = (0..=255).collect();
         store.put_meta(b"node/test", &value).unwrap();
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_stays_keeps_no_other_from_being_repaired() {
+    fn unrepairable_block_does_not_block_other_repairs() {
         let vaults = [1, 2, 3].map(|vault| VaultRef::new(1, vault));
         let [waiting, whole, gone] = vaults;
         let (directory, store) = new_store();
@@ -318,7 +319,7 @@ mod tests {
         for vault in vaults {
             batch.put(Family::Vaults, &vault_row_key(vault), &large(vault));
         }
-        // Nothing here knows the last one, and no shard can write the first one again.
+        // No other row refers to the last vault, and no shard can rewrite the first one's row.
         for vault in [waiting, whole] {
             batch.put(Family::Blocks, &block_header_key(vault, 0), &[1]);
         }
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_of_a_rebuilt_shard_is_read_while_a_block_hides_its_table() {
+    fn scrub_reads_rebuilt_shard_while_corrupt_block_hides_its_table() {
         let (shard, vault) = (ShardId(3), VaultRef::new(1, 2));
         let line = OwnedRow { owner_epoch: OwnerEpoch(1), state: OwnedState::Active }.encode();
         let value: Vec<u8> = (0..=255).collect();
@@ -366,17 +367,17 @@ mod tests {
         batch.put(Family::Vaults, &owned_row_key(shard, vault), &line);
         batch.write().unwrap();
         let scanned = StoreView::live(&store).scan(Family::Vaults, &first, &end, &mut |_, _| true);
-        assert!(scanned.is_err(), "the other shard's line is in the block, too");
+        assert!(scanned.is_err(), "the other shard's row is in the same block");
         with_scrub(&store, |scrub| {
-            let Ok(Err(found)) = scrub.state(shard, RATE) else { panic!("a value is damaged") };
+            let Ok(Err(found)) = scrub.state(shard, RATE) else { panic!("expected a corrupt value") };
             assert!(found.starts_with("vault 1/2"), "{found}");
         });
     }
 
     #[test]
-    fn a_busy_node_reads_an_eighth_as_fast_until_damage_is_found() {
+    fn scrub_slows_down_under_cpu_load_unless_urgent() {
         let (_directory, store) = new_store();
-        // Each pause ends when the thread gets a processor again, which takes so long.
+        // `late_ns` is the simulated scheduler wait after each pause.
         let (late_ns, waited_ns, paused) = (Cell::new(0), Cell::new(0), RefCell::new(Vec::new()));
         let wait = |time: Duration| {
             waited_ns.set(waited_ns.get() + late_ns.get());

@@ -1,9 +1,9 @@
-//! The two stages that execute a step: log rows are written and synced, and committed entries become rows, then replies.
+//! The two stages that execute a step: the log stage writes and syncs Raft rows, and the apply stage turns committed
+//! entries into rows and replies.
 //!
-//! Owns one batch and at most one sync for everything that a step writes, how Raft's rows are written and read back, and
-//! the threads that share a batch of entries. Must never acknowledge before the sync, nor answer a caller or report an
-//! index as applied before the rows can be read. Nor may it retry a write or sync that failed: the content of the disk is
-//! unknown from then on.
+//! Everything that a step writes shares one batch and at most one sync (group commit), and nothing is acknowledged
+//! before that sync. Callers are completed, and an index is reported as applied, only after the rows are readable. A
+//! failed write or sync is never retried, because the content of the disk is then unknown.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,8 +41,8 @@ use crate::reads::{StoreView, owner_of, scan};
 use crate::store::{Store, StoreBatch, StoreError};
 use crate::{Fatal, crash_point};
 
-/// Time between two measurements of how long the disk takes. Each asks the system twice, which a busy log would do
-/// thousands of times a second.
+/// Minimum interval between measurements of disk latency. Each costs two system calls, which a busy log would otherwise
+/// make thousands of times a second.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The rows that one step writes.
@@ -50,7 +50,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct LogBatch {
     /// The shards' log rows.
     pub(crate) persist: Vec<Persist>,
-    /// Log truncations. Losing one in a crash is harmless: it is repeated.
+    /// Log truncations. Losing one in a crash is harmless: it is retried.
     pub(crate) truncations: Vec<TruncateLog>,
     /// Rows of other modules that become durable with the batch.
     pub(crate) rows: Vec<RowWrite>,
@@ -151,7 +151,7 @@ impl LogSink {
         Ok(())
     }
 
-    /// True if the disk is measured in a sync that begins now.
+    /// True if a sync that starts now should be measured.
     fn is_measured(&self, now: Instant) -> bool {
         let mut measured = self.measured.lock();
         let is_due = measured.is_none_or(|last| now >= last + MEASURE_INTERVAL);
@@ -161,19 +161,19 @@ impl LogSink {
         is_due
     }
 
-    /// Stores a later term a second time, in the meta family, which damage to the log does not affect.
+    /// Stores a second copy of a newer term in the meta column family, which log corruption does not affect.
     fn add_promise(&self, batch: &mut StoreBatch<'_>, shard: ShardId, term: u64) {
         let mut promises = self.promises.lock();
         let row = promises.entry(shard).or_insert_with(|| stored_promise(&self.store, shard));
         if row.term < term {
-            // The log may have begun anew since the row was read.
+            // The log may have been reset since the row was read.
             let lost_term = row.lost_term.max(stored_promise(&self.store, shard).lost_term);
             *row = PromiseRow { term, lost_term };
             batch.put(Family::Meta, &promise_key(shard), &row.encode());
         }
     }
 
-    /// Called before a job has a shard's rows for itself.
+    /// Called before an exclusive job takes over a shard's rows.
     pub(crate) fn before_exclusive(&self, job: &ExclusiveJob) {
         let shard = match job {
             ExclusiveJob::Destroy(ended) => ended.shard,
@@ -191,24 +191,24 @@ impl LogSink {
             Ok(entries) => Input::Fetched { shard: wanted.shard, low: wanted.low, entries },
             Err(error) => {
                 let (shard, low) = (wanted.shard, wanted.low);
-                warn!(shard = shard.0, low, %error, "a log cannot be read back");
+                warn!(shard = shard.0, low, %error, "failed to read Raft log entries");
                 Input::LogUnreadable { shard, low }
             }
         }
     }
 }
 
-/// A shard's [`PromiseRow`]; the default if it is damaged.
+/// A shard's [`PromiseRow`]; the default if it is corrupt.
 pub(crate) fn stored_promise(store: &Store, shard: ShardId) -> PromiseRow {
     let row = outlast_shortage(|| store.meta(&promise_key(shard)));
     let is_short = row.as_ref().is_err_and(|error| is_passing(&error.to_string()));
-    assert!(!is_short, "a replica must not vote before it knows what it promised: {row:?}");
+    assert!(!is_short, "a replica must not vote before its stored term is read: {row:?}");
     row.ok().flatten().and_then(|row| PromiseRow::decode(&row).ok()).unwrap_or_default()
 }
 
 fn add_persist(batch: &mut StoreBatch<'_>, one: &Persist) {
     if let Some((low, high)) = one.delete {
-        assert!(low <= high, "a range to delete is not empty");
+        assert!(low <= high, "the range to delete must not be empty");
         for index in low..=high {
             batch.delete(Family::Raft, &raft_entry_key(one.shard, index));
         }
@@ -223,8 +223,8 @@ fn add_persist(batch: &mut StoreBatch<'_>, one: &Persist) {
     }
 }
 
-/// Replaces the rows of a shard before the first entry that it keeps. They go as one range, so that readers never reach
-/// damaged ones among them.
+/// Replaces a shard's Raft rows before its first retained entry. Uses a single range delete, so that readers skip any
+/// corrupt rows among them.
 pub(crate) fn replace_beginning(
     batch: &mut StoreBatch<'_>,
     shard: ShardId,
@@ -238,7 +238,7 @@ pub(crate) fn replace_beginning(
     batch.put(Family::Raft, &raft_local_key(shard), &local.encode());
 }
 
-/// Forgets the beginning of a log, in one batch with its new bounds, so that it never starts before its first entry.
+/// Deletes a log prefix in the same batch that writes the new bounds, so that the bounds never include deleted entries.
 fn add_truncation(batch: &mut StoreBatch<'_>, one: &TruncateLog) {
     let local = LocalState {
         truncated_index: one.index,
@@ -248,7 +248,7 @@ fn add_truncation(batch: &mut StoreBatch<'_>, one: &TruncateLog) {
     if let Some(hard_state) = &one.replaced {
         return replace_beginning(batch, one.shard, hard_state, &local);
     }
-    assert!(one.first <= one.index, "a beginning to forget is not empty");
+    assert!(one.first <= one.index, "the prefix to truncate must not be empty");
     for index in one.first..=one.index {
         batch.delete(Family::Raft, &raft_entry_key(one.shard, index));
     }
@@ -262,7 +262,7 @@ fn shards_of(log_batches: &[LogBatch]) -> usize {
     synced.map(|one| one.shard).collect::<BTreeSet<_>>().len()
 }
 
-/// Counts a sync. `stalled_ns` is the part of it in which the thread waited for a processor, if that was measured.
+/// Records a sync. `stalled_ns` is the time that the thread waited for a CPU during it, if measured.
 fn count_sync(metrics: &Metrics, shards: usize, ns: u64, stalled_ns: Option<u64>) {
     metrics.syncs.fetch_add(1, Ordering::Relaxed);
     metrics.sync_ns.fetch_add(ns, Ordering::Relaxed);
@@ -297,7 +297,7 @@ fn fetch(store: &Store, wanted: FetchLog) -> Result<Vec<LogEntry>, StoreError> {
     })?;
     match damage {
         None => Ok(entries),
-        Some(detail) => Err(StoreError { doing: "read its log back", detail }),
+        Some(detail) => Err(StoreError { doing: "read the Raft log", detail }),
     }
 }
 
@@ -344,7 +344,7 @@ pub(crate) struct ApplyStage {
 }
 
 impl ApplyStage {
-    /// Applies a batch and answers the callers that waited for it.
+    /// Applies a batch and completes the callers that waited for it.
     pub(crate) fn apply(&mut self, batch: CommittedBatch, inputs: &mut Vec<Input>) {
         let CommittedBatch { committed, mut waiting } = batch;
         self.apply_batch(&committed, &mut waiting, inputs);
@@ -375,14 +375,14 @@ impl ApplyStage {
                 self.damages.stopped(shard, &fault);
                 inputs.push(Input::Damaged { shard, is_stopped: true });
             }
-            // The result of their commands is unknown here.
+            // The outcome of their commands is unknown on this node.
             answer(one, Vec::new(), waiting);
             self.metrics.apply_backlog_bytes.fetch_sub(committed_bytes(&one[0]), Ordering::Relaxed);
         }
     }
 
-    /// Applies entries and writes the resulting rows. Errors if a row cannot be read or an entry cannot be applied;
-    /// then nothing is written.
+    /// Applies entries and writes the resulting rows. If a row cannot be read or an entry cannot be applied, writes
+    /// nothing and returns an error.
     fn apply_entries(
         &mut self,
         batch: &[CommittedEntries],
@@ -420,14 +420,14 @@ impl ApplyStage {
             self.compare_checkpoints();
         }
         for one in batch {
-            let last = one.entries.last().expect("committed entries are never none");
+            let last = one.entries.last().expect("committed entries are never empty");
             inputs.push(Input::Applied { shard: one.shard, index: last.index });
         }
         self.count(batch, begin);
         Ok(())
     }
 
-    /// Compares the recorded checkpoints with the logs here.
+    /// Compares the recorded checkpoints with the local block logs.
     fn compare_checkpoints(&mut self) {
         let view = StoreView::live(&self.store);
         let mut checkpoints = mem::take(&mut self.output.checkpoints);
@@ -443,7 +443,7 @@ impl ApplyStage {
                 }
                 false
             }
-            // A vault that was deleted meanwhile contradicts nothing, nor does a shortage of files or memory.
+            // Neither a vault that has since been deleted nor resource exhaustion is a contradiction.
             Err(_) => false,
         });
         self.listener.checkpoints(&checkpoints);
@@ -494,7 +494,7 @@ impl JobRunner for ApplyThreads {
     }
 }
 
-/// Has the state machine apply entries, and resets it after a fault or a panic: that can only corrupt its memory.
+/// Applies entries, and resets the state machine after an error or a panic, which can only have corrupted its memory.
 pub(crate) fn apply_or_restart(
     applier: &mut Applier,
     apply: impl FnOnce(&mut Applier) -> Result<(), ApplyFault>,
@@ -508,8 +508,8 @@ pub(crate) fn apply_or_restart(
     applied
 }
 
-/// Changes rows that the state machine has in memory, and makes it drop them before it can read again. `None` stands for
-/// no state machine: nothing runs yet.
+/// Changes rows that the state machine caches, and evicts them before it can read again. `applier` is `None` during
+/// startup.
 pub(crate) fn change_alone<T, E>(
     applier: Option<&Mutex<Applier>>,
     shard: ShardId,
@@ -527,12 +527,12 @@ pub(crate) fn change_alone<T, E>(
 fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    format!("its state machine panicked: {}", text.unwrap_or("without a word"))
+    format!("state machine panicked: {}", text.unwrap_or("no message"))
 }
 
-/// Answers the callers whose commands were applied. All three lists are in log order. On a follower most replies have
-/// no caller here; a command without a reply, which a vault skipped because it was already applied, leaves its caller
-/// with an unknown outcome.
+/// Completes the callers whose commands were applied. All three lists are in log order. On a follower, most replies
+/// have no local caller. A command that a vault skipped as already applied has no reply, and its caller gets an unknown
+/// outcome.
 fn answer(
     batch: &[CommittedEntries],
     replies: Vec<CommandReply>,

@@ -1,6 +1,7 @@
-//! The node's only database: opening it, its identity, its size, and the rows about the node itself.
+//! The node's single RocksDB database: opening, identity, disk usage and node-local rows.
 //!
-//! Owns the database handle and the data directory's lock. Must never interpret rows; every one is written in `rows`.
+//! The store holds the database handle and the data directory's lock. It does not interpret rows; all writes go through
+//! `rows`.
 
 mod bad_block;
 mod disk_space;
@@ -42,7 +43,7 @@ use tips::TipCache;
 const DATABASE_DIRECTORY: &str = "db";
 /// Key prefix of the meta rows that only this module writes.
 const RESERVED_PREFIX: &[u8] = b"store/";
-/// Key prefixes of the meta rows without which a node does not start.
+/// Key prefixes of the meta rows that a node needs to start.
 const OWN_PREFIXES: [&[u8]; 5] =
     [b"destroy/", b"install/", b"node/", b"quarantine/", RESERVED_PREFIX];
 const ROW_STORE_ID: &[u8] = b"store/id";
@@ -54,7 +55,7 @@ const ROW_CLUSTER: &[u8] = b"store/cluster";
 pub struct Store {
     db: DB,
     log_gate: LogGate,
-    /// For each damaged block, the vaults whose rows in it were replaced since the start.
+    /// For each corrupt block, the vaults whose rows in it were replaced since startup.
     replaced: Mutex<BTreeMap<bad_block::Place, BTreeSet<VaultRef>>>,
     replaced_tables: ReplacedTables,
     tips: TipCache,
@@ -94,14 +95,14 @@ impl Store {
         if space.free_bytes < room_limits.full_bytes
             && reserve.release_for_start().is_ok_and(|held| held)
         {
-            tracing::warn!(free_bytes = space.free_bytes, "the disk is full; its reserve is used");
+            tracing::warn!(free_bytes = space.free_bytes, "disk is full; released the disk reserve to start");
         }
         let memory = options::SharedMemory::new(config);
         let path = directory.join(DATABASE_DIRECTORY);
         let is_there = path.join("CURRENT").exists();
         if from_file.is_some() && !is_there {
             let directory = directory.to_owned();
-            return Err(OpenError::Mismatch { directory, detail: "the database is gone" });
+            return Err(OpenError::Mismatch { directory, detail: "the database is missing" });
         }
         let key = match identity::read_key(directory)? {
             Some(key) => key,
@@ -145,8 +146,8 @@ impl Store {
         self.id
     }
 
-    /// How often the directory was opened, including this time. If a peer remembers a higher number, the disk was
-    /// restored to an earlier state.
+    /// Number of times that the directory was opened, including this one. If a peer remembers a higher number, the disk
+    /// was restored to an earlier state.
     pub fn boots(&self) -> u64 {
         self.boots
     }
@@ -186,7 +187,7 @@ impl Store {
     /// The store's cluster, once it has joined one.
     pub fn cluster(&self) -> Result<Option<ClusterId>, StoreError> {
         let Some(value) = self.meta(ROW_CLUSTER)? else { return Ok(None) };
-        let detail = || "the cluster row is damaged".to_owned();
+        let detail = || "the cluster row is corrupt".to_owned();
         let id = ClusterId::from_slice(&value);
         id.map(Some).ok_or_else(|| StoreError { doing: "read the cluster id", detail: detail() })
     }
@@ -200,15 +201,15 @@ impl Store {
         }
     }
 
-    /// Reads a row of the meta family.
+    /// Reads a row of the meta column family.
     pub fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let found = self.db.get_cf(self.family(Family::Meta), key);
         found.map_err(|error| engine("read a meta row", error))
     }
 
-    /// Writes a row of the meta family and syncs it. Not for the rows of the store's own identity.
+    /// Writes a row of the meta column family and syncs it. Panics on the keys reserved for the store's identity.
     pub fn put_meta(&self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        assert!(!key.starts_with(RESERVED_PREFIX), "the store's own rows are written by the store");
+        assert!(!key.starts_with(RESERVED_PREFIX), "keys under store/ are reserved");
         self.put_durably(Family::Meta, &[(key, value)])
     }
 
@@ -225,8 +226,8 @@ impl Store {
         })
     }
 
-    /// Frees the disk space of an erased vault's rows in table files now; otherwise it is freed when their files are
-    /// next compacted. Takes as long as rewriting those files. Returns the approximate size of these rows.
+    /// Compacts the key range of an erased vault to free its disk space immediately, instead of at the next compaction.
+    /// Blocks while the SST files are rewritten. Returns the approximate size of the rows in bytes.
     pub fn reclaim(&self, vault: VaultRef) -> u64 {
         let (from, to) = vault_range(vault);
         let mut options = CompactOptions::default();
@@ -248,7 +249,7 @@ impl Store {
         self.db.cancel_all_background_work(false);
     }
 
-    /// True while rows in memory wait to be flushed but no flush is running: with damage tolerated, RocksDB does not
+    /// True while immutable memtables are waiting but no flush is running. With `paranoid_checks` off, RocksDB does not
     /// report a failed flush.
     pub(crate) fn is_flush_missing(&self) -> bool {
         let number = |family, name| {
@@ -259,7 +260,8 @@ impl Store {
             && number(Family::Meta, "rocksdb.num-running-flushes") == 0
     }
 
-    /// Records that the rows of these vaults in a damaged block are replaced, and returns all vaults of which that is so.
+    /// Records that these vaults' rows in a corrupt block were replaced. Returns all vaults recorded for the block so
+    /// far.
     pub(crate) fn replaced_in(
         &self,
         block: &BadBlock,
@@ -271,7 +273,7 @@ impl Store {
         all.clone()
     }
 
-    /// The lines of tables that were replaced since the `vaults` family was last read completely.
+    /// The entries of owned tables that were replaced since the `vaults` column family was last scanned completely.
     pub(crate) fn replaced_tables(&self) -> &ReplacedTables {
         &self.replaced_tables
     }
@@ -281,24 +283,24 @@ impl Store {
         &self.tips
     }
 
-    /// The number of the last write. Every later view has a number that is not lower.
+    /// The sequence number of the last write. Every later view has at least this number.
     pub(crate) fn last_write(&self) -> u64 {
         self.db.latest_sequence_number()
     }
 
-    /// True while somebody has a view of the rows as they were before this write.
+    /// True while a view older than this sequence number is open.
     pub(crate) fn has_view_before(&self, write: u64) -> bool {
         let name = "rocksdb.oldest-snapshot-sequence";
         let oldest = self.db.property_int_value_cf(self.family(Family::Vaults), name);
-        // Without any view it is 0.
+        // The property is 0 if no view is open.
         !matches!(oldest, Ok(Some(oldest)) if oldest == 0 || oldest >= write)
     }
 
-    /// Flushes the families' memtables to files, durably; returns when it is done.
+    /// Flushes the memtables of these column families to SST files, and waits until they are durable.
     pub(crate) fn flush(&self, families: &[Family]) -> Result<(), StoreError> {
         for &family in families {
             let flushed = self.db.flush_cf(self.family(family));
-            flushed.map_err(|error| engine("flush a family", error))?;
+            flushed.map_err(|error| engine("flush a column family", error))?;
         }
         Ok(())
     }
@@ -317,7 +319,7 @@ impl Store {
         (self.memory.write_buffers.get_usage(), self.memory.cache.get_usage())
     }
 
-    /// Reads the rows about the node itself, so that damage to them has one error, which says what to do.
+    /// Reads the node-local rows up front, so that their corruption produces a single, actionable error.
     fn check_own_rows(&self) -> Result<(), OpenError> {
         for prefix in OWN_PREFIXES {
             match self.scan_meta(prefix, &mut |_, _| {}) {
@@ -347,8 +349,8 @@ impl Store {
         let mismatch = |detail| OpenError::Mismatch { directory: self.directory.clone(), detail };
         self.id = match (from_file, from_row) {
             (Some(file), Some(row)) if file == row => row,
-            (Some(_), Some(_)) => return Err(mismatch("they carry different store ids")),
-            (Some(_), None) => return Err(mismatch("the database has no store id")),
+            (Some(_), Some(_)) => return Err(mismatch("they have different store IDs")),
+            (Some(_), None) => return Err(mismatch("the database has no store ID")),
             (None, Some(row)) => {
                 identity::write(&self.directory, row)?;
                 row

@@ -142,7 +142,7 @@ struct Blocks {
 }
 
 impl Blocks {
-    /// True if a replica was damaged. It goes on from a snapshot that may be older than its last blocks.
+    /// True if a replica was corrupt. It resumes from a snapshot that may be older than its last blocks.
     fn may_repeat(&self) -> bool {
         self.node.as_ref().is_some_and(|(network, node)| {
             let handles = network.handles.lock().unwrap();
@@ -163,7 +163,7 @@ impl BlockListener for Blocks {
     }
 }
 
-/// The answer to a request, once it is available.
+/// The result of a request, once it is available.
 type Answer<T = AppliedCommand> = Arc<Mutex<Option<Result<T, Refusal>>>>;
 
 fn answer_slot<T: Send + 'static>() -> (Answer<T>, Completion<T>) {
@@ -194,7 +194,7 @@ pub(crate) fn open_store(directory: &Path) -> Arc<Store> {
     Arc::new(Store::open(directory, None, &config).unwrap())
 }
 
-/// Copies a directory recursively, as a crash would leave it. Begins anew if the store deletes a file meanwhile.
+/// Copies a directory recursively, as a crash would leave it. Retries if the store deletes a file during the copy.
 pub(crate) fn copy_directory(from: &Path, to: &Path) {
     while let Err(error) = try_to_copy(from, to) {
         assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");

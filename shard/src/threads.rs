@@ -1,6 +1,4 @@
-//! Threads of the node's own.
-//!
-//! Owns what happens when one panics. Must never decide what a thread does.
+//! Thread spawning with fatal panic handling, and thread priorities.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -8,7 +6,7 @@ use std::thread::{self, JoinHandle};
 
 use crate::Fatal;
 
-/// Starts a named thread whose panic ends the process: half-changed state must not be served.
+/// Spawns a named thread whose panic terminates the process, because partially updated state must not be served.
 pub(crate) fn spawn(
     name: &'static str,
     fatal: Fatal,
@@ -23,11 +21,10 @@ pub(crate) fn spawn(
     })
 }
 
-/// Lowers the calling thread's priority: the rest of the node gets the processor first. Has no effect without the
-/// permission.
+/// Lowers the calling thread's CPU priority. Has no effect if the OS denies it.
 pub fn stand_back() {
     const NICE: i32 = 10;
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {
-        tracing::debug!(%error, "a thread keeps its priority");
+        tracing::debug!(%error, "failed to lower thread priority");
     }
 }

@@ -1,13 +1,14 @@
-//! Damaged blocks of the `vaults` family: once every row in such a block is known again, an empty one replaces it.
+//! Repair of corrupt SST blocks in the `vaults` column family: once every row of a block is known again, the block is
+//! replaced with an empty one.
 //!
-//! Owns how these rows are found. The family has rows of all shards, and scans fail at the block even after the rows in it
-//! were written again. So they are looked for by name: shards have logs, a shard's table lists its vaults and those that it
-//! released, and any vault has blocks until it is purged. Must never empty a block before all rows around it are written
-//! again, durably, above a deletion of everything else there: older versions of rows would become visible.
+//! This column family holds rows of all shards, and scans fail at the block even after its rows were rewritten. The
+//! keys are therefore enumerated from other sources: shards have Raft logs, a shard's owned table lists its current and
+//! released vaults, and every vault has blocks until it is purged. A block is emptied only after all rows around it are
+//! durably rewritten on top of a range tombstone; otherwise older versions of rows would become visible.
 //!
-//! No name leads to a purged vault that waits for its next owner after its last one has left the node. Its row is deleted.
-//! The last one may leave only once most voters of the next one have adopted the vault. So the replica here, if there is
-//! one, stops at its own adoption and gets the vault with a snapshot.
+//! One key cannot be enumerated: that of a purged vault that waits for its next owner after its previous owner has left
+//! the node. Its row is deleted. The previous owner may leave only after a quorum of the next one has adopted the
+//! vault, so the next owner's local replica, if any, stops at its own adoption and receives the vault in a snapshot.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -35,48 +36,48 @@ const END: &[u8] = &[u8::MAX; 32];
 const KEY_BYTES: usize = 1 + 8 + VaultRef::LEN;
 /// Bytes read at a time.
 const PIECE_BYTES: u64 = 256 << 10;
-/// Rows written again at a time. The node writes nothing else meanwhile.
+/// Rows rewritten per batch. All other writes on the node are blocked meanwhile.
 const BATCH_ROWS: usize = 64;
-/// Pause before a block is emptied, and between checks whether somebody still reads earlier rows. Much longer than any read
+/// Delay before a block is emptied, and interval between checks for views of older rows. Much longer than any read
 /// without a view.
 const VIEW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The family's blocks in one store.
+/// The blocks of the `vaults` column family in one store.
 pub(crate) struct VaultBlocks<'a> {
     pub(crate) store: &'a Store,
-    /// Waits for this time. True if the node stops.
+    /// Sleeps for the given time. Returns true if the node is shutting down.
     pub(crate) wait: &'a dyn Fn(Duration) -> bool,
 }
 
-/// Why a block stays as it is for now.
+/// The reason why a block cannot be repaired yet.
 #[derive(Debug, Error)]
 pub(crate) enum NotRepaired {
-    /// These have unreadable rows, and get them from other nodes.
+    /// These shards have unreadable rows, and must get them from other nodes.
     #[error("{} shards must be rebuilt first", .0.len())]
     Shards(BTreeMap<ShardId, String>),
-    #[error("no shard here can replace the row of a vault: {0}")]
+    #[error("no local shard can restore an unreadable vault row: {0}")]
     Unclaimed(ReadFault),
-    #[error("the block changed meanwhile")]
+    #[error("the block changed during the repair")]
     Changed,
-    #[error("the node stops")]
+    #[error("the node is shutting down")]
     Stopped,
-    /// Also if something else than a block of rows is damaged.
+    /// A database error, including corruption outside a data block.
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("write an empty block: {0}")]
+    #[error("failed to write an empty block: {0}")]
     File(#[from] io::Error),
 }
 
 /// A key and its value.
 type Row = (Vec<u8>, Vec<u8>);
-/// Keys that may have rows, each with the shard that writes the row again when it is rebuilt.
+/// Candidate keys, each with the shard whose rebuild would rewrite the row.
 type Names = BTreeMap<Vec<u8>, Option<ShardId>>;
 /// Shards with rows that cannot be read, and why.
 type Unreadable = BTreeMap<ShardId, String>;
 
 impl VaultBlocks<'_> {
-    /// Reads some rows from `from` on. Returns their size, and where the rest starts, if there is any. Errors with a key
-    /// from which reading fails at once.
+    /// Reads a chunk of rows starting at `from`. Returns its size and the key to resume from, if any. On failure,
+    /// returns a key from which a scan fails immediately.
     pub(crate) fn read(&self, from: &[u8]) -> Result<(u64, Option<Vec<u8>>), Vec<u8>> {
         let (mut bytes, mut rest, mut at) = (0, None, from.to_vec());
         let read = self.scan(from, &mut |key, value| {
@@ -91,17 +92,17 @@ impl VaultBlocks<'_> {
         if read.is_ok() { Ok((bytes, rest)) } else { Err(at) }
     }
 
-    /// Replaces the damaged block at which reading from `at` on fails with an empty one. After an error or a crash it is as
-    /// unreadable as before, and no row is lost or changed.
+    /// Replaces the corrupt block that a scan from `at` hits with an empty one. After an error or a crash, the block
+    /// remains unreadable, and no row is lost or changed.
     pub(crate) fn repair(&self, at: &[u8]) -> Result<(), NotRepaired> {
         let block = self.bad_block(at)?.ok_or(NotRepaired::Changed)?;
         let (start, end) = self.around(at);
-        // If it could be read in between, it may go on behind that end.
+        // If the block was readable in the meantime, it may extend beyond `end`.
         if self.bad_block(at)?.as_ref() != Some(&block) {
             return Err(NotRepaired::Changed);
         }
         self.write_again(&start, &end)?;
-        // To those who read earlier rows, some that the block deletes would come back.
+        // Older views would see rows reappear that the block's tombstones had deleted.
         let write = self.store.last_write();
         loop {
             if (self.wait)(VIEW_INTERVAL) {
@@ -115,11 +116,11 @@ impl VaultBlocks<'_> {
         if !is_empty || self.bad_block(at)?.is_some_and(|next| next.place == block.place) {
             return Err(NotRepaired::Changed);
         }
-        info!(?block, "a damaged block of vault rows is empty now");
+        info!(?block, "emptied corrupt SST block of vault rows");
         Ok(())
     }
 
-    /// The damaged block before the first row from `key` on. Errors if something else keeps that from being read.
+    /// The corrupt block that a seek to `key` hits. Returns an error if the seek fails for another reason.
     fn bad_block(&self, key: &[u8]) -> Result<Option<BadBlock>, StoreError> {
         match self.reach(key) {
             Ok(()) => Ok(None),
@@ -131,16 +132,16 @@ impl VaultBlocks<'_> {
         self.scan(key, &mut |_, _| false)
     }
 
-    /// Where reading goes on behind the damaged block at which it fails from `at` on; `None` if nothing behind it can be
-    /// read.
+    /// The key at which scanning can resume after the corrupt block that a scan from `at` hits; `None` if nothing after
+    /// it is readable.
     pub(crate) fn behind(&self, at: &[u8]) -> Option<Vec<u8>> {
         let (_, end) = self.around(at);
         end.iter().any(|&byte| byte < u8::MAX).then_some(end)
     }
 
-    /// The bounds of a range that has every row of the block at which reading from `at` on fails: reading can begin before
-    /// a block or behind it, but nowhere in it. Other damaged blocks are in the range only if reading cannot begin in
-    /// between.
+    /// The bounds of a range that covers the corrupt block that a scan from `at` hits. Uses binary search: a seek
+    /// succeeds before or after a block, but not inside it. The range includes other corrupt blocks only if no seek
+    /// between them succeeds.
     fn around(&self, at: &[u8]) -> (Vec<u8>, Vec<u8>) {
         let fault = |key: &[u8]| self.reach(key).err().map(|error| error.to_string());
         let here = fault(at);
@@ -153,13 +154,14 @@ impl VaultBlocks<'_> {
         if fault(&end).is_some() {
             (_, end) = boundary(|key| key <= at || fault(key).is_some());
         }
-        // Shorter keys sort before those that zeros fill up.
+        // Strip the zero padding, since shorter keys sort before padded ones.
         let filled = start.iter().rev().take_while(|&&byte| byte == 0).count();
         (start[..KEY_BYTES - filled].to_vec(), end.to_vec())
     }
 
-    /// Writes all live rows of a range again and deletes everything else there, in a file of their own, so that damage to the
-    /// write-ahead log cannot take that back. Nothing changes for readers, but no block that was there is needed any more.
+    /// Rewrites all live rows of a range on top of a range tombstone, and flushes them to an SST file so that
+    /// corruption of the write-ahead log cannot undo it. Readers see no change, but the range's old blocks are no
+    /// longer needed.
     fn write_again(&self, start: &[u8], end: &[u8]) -> Result<(), NotRepaired> {
         let rows = self.live_rows(start, end)?;
         let firsts = rows.chunks(BATCH_ROWS).skip(1).map(|piece| piece[0].0.as_slice());
@@ -193,7 +195,7 @@ impl VaultBlocks<'_> {
         }
     }
 
-    /// Names every row that a range can have, but for shards whose tables cannot be read.
+    /// Enumerates every key that a range can contain, except those of shards whose tables are unreadable.
     fn names(&self, from: &[u8], to: &[u8]) -> Result<(Names, Unreadable), NotRepaired> {
         let view = StoreView::live(self.store);
         let vaults = vaults_in(from, to);
@@ -202,7 +204,7 @@ impl VaultBlocks<'_> {
             names.insert(shard_row_key(shard), Some(shard));
             let (first, end) = owned_rows_range(shard);
             let own = first.as_slice().max(from).to_vec()..end.as_slice().min(to).to_vec();
-            // Its lines for the vaults with rows in the range.
+            // The shard's table entries for the vaults with rows in the range.
             let listed =
                 [&first[..], &vaults.start[..]].concat()..[&first[..], &vaults.end[..]].concat();
             let lines = self.lines(shard, &own).and_then(|mut lines| {
@@ -223,8 +225,9 @@ impl VaultBlocks<'_> {
                 if line.state == OwnedState::Active {
                     names.insert(key, Some(shard));
                 } else if !is_rebuilt || view.get(Family::Vaults, &key).is_ok() {
-                    // It may wait here for its next owner, also without blocks. A snapshot of this shard has its row until
-                    // that owner has adopted it on the node that sends the snapshot. After that, the owner has it.
+                    // The vault may be waiting for its next owner, even without blocks. This shard's snapshots contain
+                    // its row until that owner has adopted it on the sending node. After that, the new owner's
+                    // snapshots do.
                     names.entry(key).or_insert(Some(shard));
                 }
             }
@@ -236,8 +239,8 @@ impl VaultBlocks<'_> {
         Ok((names, unreadable))
     }
 
-    /// The lines of a shard's table in a range, even if a damaged block hides them from scans: then the shard must have been
-    /// rebuilt, which writes the whole table.
+    /// The entries of a shard's owned table in a range. If a corrupt block hides them from scans, this succeeds only
+    /// after the shard was rebuilt, which rewrites the whole table.
     pub(crate) fn lines(
         &self,
         shard: ShardId,
@@ -261,7 +264,7 @@ impl VaultBlocks<'_> {
     }
 
     fn vaults_with_blocks(&self, range: &Range<Vec<u8>>) -> Result<Vec<VaultRef>, StoreError> {
-        // The vault with which the end begins may have its row before it, but its blocks sort behind it.
+        // The row of the vault that prefixes `range.end` may be in the range, although its blocks sort after the end.
         let last = range.end.get(..VaultRef::LEN).unwrap_or(&range.end);
         let (mut vaults, mut from, end) =
             (Vec::new(), range.start.clone(), [last, &[u8::MAX]].concat());
@@ -283,19 +286,19 @@ impl VaultBlocks<'_> {
     }
 }
 
-/// Options that read as compactions do: also what was deleted as a range.
+/// Read options that mimic a compaction: rows under range tombstones are read too.
 pub(crate) fn compaction_reads() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
     #[expect(
         deprecated,
-        reason = "only said to be useless without deletions of ranges, which we have"
+        reason = "deprecated on the assumption that range deletions are unused, but we use them"
     )]
     options.set_ignore_range_deletions(true);
     options
 }
 
-/// The vaults whose own rows can be in a range of the family, as a range of keys that begin with the vault.
+/// The vaults whose rows can be in a range of the column family, as a range of vault-prefixed keys.
 fn vaults_in(from: &[u8], to: &[u8]) -> Range<Vec<u8>> {
     let (first, _) = vault_rows_range();
     let last = [&first[..], &[u8::MAX; VaultRef::LEN + 1]].concat();
@@ -306,8 +309,8 @@ fn vaults_in(from: &[u8], to: &[u8]) -> Range<Vec<u8>> {
     }
 }
 
-/// Two consecutive keys of the greatest length, such that `is_before` holds for the first one only. Zeros count as before,
-/// and the greatest key as behind.
+/// Binary search for two consecutive keys of maximum length, such that `is_before` holds only for the first. The
+/// all-zero key counts as before, and the greatest key as after.
 fn boundary(is_before: impl Fn(&[u8]) -> bool) -> ([u8; KEY_BYTES], [u8; KEY_BYTES]) {
     let (mut before, mut behind) = ([0; KEY_BYTES], [u8::MAX; KEY_BYTES]);
     for bit in 0..8 * KEY_BYTES {

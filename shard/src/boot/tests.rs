@@ -1,4 +1,4 @@
-//! Shards on disk, intact and damaged.
+//! Tests for loading intact and corrupt shards from disk.
 
 use ledger_shard_core::boot::is_without_state;
 use ledger_shard_core::effects::{HardState, Replica};
@@ -65,7 +65,7 @@ fn grown(store: &Store, applied: u64) -> Vec<LogEntry> {
 }
 
 #[test]
-fn a_new_shard_is_read_as_it_was_made() {
+fn new_shard_round_trips_through_store() {
     let (_directory, store) = new_store();
     let records = [SHARD, ShardId(0), ShardId(u64::MAX)].map(new_shard);
     for record in &records {
@@ -73,7 +73,7 @@ fn a_new_shard_is_read_as_it_was_made() {
     }
     let boot = load(&store, NODE).unwrap();
     let [first, zero, last] = records;
-    // `_system` runs from the start, the others wait until they are used.
+    // `_system` starts immediately; the others are opened on first use.
     assert_eq!(boot.records, [zero]);
     let hibernated: Vec<ShardId> = boot.hibernated.iter().map(|status| status.shard).collect();
     assert_eq!(hibernated, [first.shard, last.shard]);
@@ -86,7 +86,7 @@ fn a_new_shard_is_read_as_it_was_made() {
 }
 
 #[test]
-fn a_log_is_read_with_its_terms_and_its_tail() {
+fn load_shard_reads_term_runs_and_unapplied_entries() {
     for applied in [5, 6, 9, 10, 25, 30, 31, 39, 40] {
         let (_directory, store) = new_store();
         let entries = grown(&store, applied);
@@ -100,7 +100,7 @@ fn a_log_is_read_with_its_terms_and_its_tail() {
 }
 
 #[test]
-fn rows_that_contradict_each_other_keep_their_shard_out_and_no_other() {
+fn inconsistent_rows_exclude_only_their_shard() {
     let refused = |what: &str, damage: &dyn Fn(&Store)| {
         let (_directory, store) = new_store();
         grown(&store, 20);
@@ -118,7 +118,7 @@ fn rows_that_contradict_each_other_keep_their_shard_out_and_no_other() {
         assert_eq!(reported[1], (ShardId(9), true), "{what}");
         hibernated[0].is_damaged
     };
-    // Damage that is visible without reading the log is found at the start, the rest when the shard is opened.
+    // Corruption that is detectable without reading the log is found at startup, the rest when the shard is opened.
     let at_start = |what: &str, damage: &dyn Fn(&Store)| {
         assert!(refused(what, damage), "{what}");
     };
@@ -126,14 +126,14 @@ fn rows_that_contradict_each_other_keep_their_shard_out_and_no_other() {
         put(store, Family::Raft, raft_entry_key(SHARD, index), None);
     };
     assert!(!refused("entry 33 is missing", &|store| remove(store, 33)));
-    at_start("applied 41", &|store| put_applied(store, 41));
-    at_start("applied 4", &|store| put_applied(store, 4));
-    at_start("commit 41", &|store| put_hard_state(store, 9, 41));
-    assert!(!refused("terms go back", &|store| put_hard_state(store, 8, 12)));
-    at_start("a row of the raft family is missing", &|store| {
+    at_start("applied index 41", &|store| put_applied(store, 41));
+    at_start("applied index 4", &|store| put_applied(store, 4));
+    at_start("commit index 41", &|store| put_hard_state(store, 9, 41));
+    assert!(!refused("terms are not monotonic", &|store| put_hard_state(store, 8, 12)));
+    at_start("row is missing from the raft column family", &|store| {
         put(store, Family::Raft, raft_hard_state_key(SHARD), None);
     });
-    at_start("does not place replica 9", &|store| {
+    at_start("does not list replica 9", &|store| {
         let local = LocalState { truncated_index: 5, truncated_term: 5, replica_id: ReplicaId(9) };
         put(store, Family::Raft, raft_local_key(SHARD), Some(local.encode()));
     });
@@ -146,7 +146,7 @@ fn rows_that_contradict_each_other_keep_their_shard_out_and_no_other() {
 }
 
 #[test]
-fn a_log_damaged_below_what_is_applied_begins_after_that() {
+fn log_corrupt_below_applied_index_is_truncated() {
     let (_directory, store) = new_store();
     let entries = grown(&store, 20);
     put(&store, Family::Raft, raft_entry_key(SHARD, 6), None);
@@ -161,21 +161,21 @@ fn a_log_damaged_below_what_is_applied_begins_after_that() {
 }
 
 #[test]
-fn a_shard_whose_state_is_lost_keeps_its_log_and_its_promises() {
+fn shard_with_lost_state_keeps_log_and_hard_state() {
     let (_directory, store) = new_store();
     let entries = grown(&store, 20);
     put(&store, Family::Vaults, shard_row_key(SHARD), Some(vec![99]));
     let record = load_shard(&store, NODE, SHARD).unwrap();
     assert!(is_without_state(&record));
     assert_eq!((record.hard_state.term, record.hard_state.commit), (9, 12));
-    // What is known to be committed counts as applied; the rest must still be agreed on.
+    // Entries known to be committed count as applied; the rest still need consensus.
     assert_eq!((record.applied, record.last_index), (12, 40));
     assert_eq!(record.entries, entries[7..]);
     assert!(load(&store, NODE).unwrap().hibernated[0].is_damaged);
 }
 
 #[test]
-fn shards_without_state_are_reported_and_left_alone() {
+fn orphan_shards_are_reported_and_kept() {
     let (_directory, store) = new_store();
     create_shard(&store, &new_shard(SHARD), &[]).unwrap();
     for shard in [ShardId(1), ShardId(9), ShardId(u64::MAX)] {
@@ -189,7 +189,7 @@ fn shards_without_state_are_reported_and_left_alone() {
 }
 
 #[test]
-fn a_hibernated_shard_reports_where_it_stands() {
+fn hibernated_shard_reports_its_status() {
     let (_directory, store) = new_store();
     grown(&store, 20);
     let status = load(&store, NODE).unwrap().hibernated.remove(0);
@@ -201,7 +201,7 @@ fn a_hibernated_shard_reports_where_it_stands() {
 }
 
 #[test]
-fn a_replica_that_joins_begins_with_nothing() {
+fn joining_replica_starts_empty() {
     let (_directory, store) = new_store();
     let replicas = [1, 2].map(|id| Replica { replica_id: ReplicaId(id), node: NodeId(id) });
     let record = ReplicaBoot::added_replica(SHARD, ReplicaId(1), replicas.to_vec());
@@ -213,7 +213,7 @@ fn a_replica_that_joins_begins_with_nothing() {
 }
 
 #[test]
-fn a_shard_that_the_node_has_left_is_reported_and_left_alone() {
+fn removed_shard_is_reported_and_kept() {
     let (_directory, store) = new_store();
     grown(&store, 20);
     let boot = load(&store, NodeId(7)).unwrap();

@@ -1,4 +1,4 @@
-//! Runs the log writes of the driver's steps, on the driver's thread or on one of their own.
+//! The log stage: runs the driver's Raft log writes, inline or on a dedicated thread.
 
 use std::io;
 use std::mem;
@@ -13,9 +13,9 @@ use crate::ingress::{Event, ExclusiveJob};
 use crate::stages::{LogBatch, LogSink};
 use crate::threads::spawn;
 
-/// Most unfinished log batches: one being written, one collecting behind it.
+/// Maximum number of outstanding log batches: one being written, and one accumulating behind it.
 const LOG_BATCHES_MAX: usize = 2;
-const THREAD_RUNS: &str = "the log thread runs as long as the driver, or ends the process";
+const THREAD_RUNS: &str = "the log thread outlives the driver or terminates the process";
 
 /// The thread that writes the Raft log. The state machine always has its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -33,7 +33,7 @@ enum LogJob {
     Exclusive(ExclusiveJob),
 }
 
-/// Writes and reads the logs. Its acknowledgments are returned as inputs, at once or in an event.
+/// Writes and reads the Raft logs. Acknowledgments are returned as core inputs, directly or in an event.
 pub(super) enum LogStage {
     Inline { sink: LogSink, apply: ApplySender },
     Staged(LogThread),
@@ -42,12 +42,12 @@ pub(super) enum LogStage {
 pub(super) struct LogThread {
     jobs: Sender<LogJob>,
     thread: JoinHandle<()>,
-    /// Batches that are not finished.
+    /// Number of unfinished batches.
     outstanding: usize,
 }
 
 impl LogStage {
-    /// Prepares the stage. A thread of its own reports to `events`.
+    /// Starts the stage. In staged mode, its thread reports to `events`.
     pub(super) fn start(
         mode: DriverMode,
         sink: LogSink,
@@ -87,7 +87,7 @@ impl LogStage {
         }
     }
 
-    /// Starts a job once everything before it is written and applied: from then on only the job writes the shard's rows.
+    /// Starts a job once all earlier work is written and applied. From then on, only the job writes the shard's rows.
     pub(super) fn run_alone(&mut self, job: ExclusiveJob) {
         match self {
             LogStage::Inline { sink, apply } => {
@@ -98,19 +98,19 @@ impl LogStage {
         }
     }
 
-    /// The thread reported this many batches.
+    /// Records that the log thread finished this many batches.
     pub(super) fn logged(&mut self, batches: usize) {
         if let LogStage::Staged(log) = self {
-            assert!(batches <= log.outstanding, "the log stage reports what it was given");
+            assert!(batches <= log.outstanding, "the log stage reported more batches than were outstanding");
             log.outstanding -= batches;
         }
     }
 
-    /// Waits for the stage to finish what it was given.
+    /// Waits for the stage to finish its outstanding work.
     pub(super) fn finish(self) {
         if let LogStage::Staged(LogThread { jobs, thread, .. }) = self {
             drop(jobs);
-            // A thread that panicked has already ended the process.
+            // A thread that panicked has already terminated the process.
             let _ = thread.join();
         }
     }

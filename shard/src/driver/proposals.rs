@@ -17,7 +17,8 @@ const SHED_INTERVAL_MS: u64 = 20;
 /// The proposals that wait for admission.
 pub(super) struct Proposals {
     queue: FairQueue<Proposal>,
-    /// Claims of answered proposals. The apply thread adds to them without waking the driver: its report follows.
+    /// Claims of completed proposals. The apply thread adds to them without waking the driver, since its report
+    /// follows.
     released: Arc<Mutex<Vec<Claim>>>,
     next_shed_ms: u64,
 }

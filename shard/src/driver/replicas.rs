@@ -1,8 +1,9 @@
-//! The life of this node's replicas: they are opened when they are first used, and some end while the node runs. One that
-//! was removed from its shard is then deleted from the disk, and one that lost the majority of its shard goes on alone.
+//! Lifecycle of local replicas: lazy opening, removal and quorum recovery.
 //!
-//! Owns which replicas do not run and why, and that nothing opens one that ends. Must never pass a request on that names
-//! another replica than the one on the disk: the node may have got the shard back.
+//! A replica is opened on first use. One that was removed from its shard is stopped and deleted from disk. One whose
+//! shard has lost its quorum can be restarted as the sole voter. A stopping replica is never reopened. Requests that
+//! name a replica other than the one on disk are ignored, because the node may since have received a new replica of the
+//! shard.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -24,20 +25,20 @@ use crate::reads::StoreView;
 use crate::stages::stored_promise;
 use crate::store::Store;
 
-/// The replicas on this node that do not run, or are about to end.
+/// The local replicas that are not running, or are about to stop.
 pub(super) struct Replicas {
-    /// They were not used since the start.
+    /// Replicas not used since startup.
     pub(super) hibernated: HashSet<ShardId>,
-    /// They were removed from their shards.
+    /// Replicas removed from their shards.
     removed: BTreeSet<ReplicaId>,
-    /// They go on alone, and are not started again yet.
+    /// Replicas in quorum recovery that have not restarted yet.
     recovering: BTreeMap<ShardId, QuorumRecovery>,
     pub(super) store: Arc<Store>,
     node: NodeId,
 }
 
 impl Replicas {
-    /// All replicas but those that run from the start. The damaged ones are not hibernated.
+    /// `others` are the replicas that do not start immediately. The corrupt ones do not count as hibernated.
     pub(super) fn new(others: &[ReplicaStatus], store: Arc<Store>, node: NodeId) -> Replicas {
         let whole = others.iter().filter(|status| !status.is_damaged);
         let hibernated = whole.map(|status| status.shard).collect();
@@ -45,7 +46,7 @@ impl Replicas {
         Replicas { hibernated, removed, recovering, store, node }
     }
 
-    /// Makes sure that a removed replica is not opened again. False if the node does not have this one.
+    /// Prevents a removed replica from being reopened. Returns false if the node does not have this replica.
     fn release(&mut self, ended: StoppedReplica) -> bool {
         let view = StoreView::live(&self.store);
         let is_here = stored_replica(&view, self.node, ended.shard) == Some(ended.replica_id);
@@ -57,8 +58,8 @@ impl Replicas {
 }
 
 impl EventLoop {
-    /// Starts the replicas that run from the beginning, and the damaged ones as far as possible. The `marked` ones have
-    /// an unfinished installation of a snapshot whose files are damaged.
+    /// Starts the initial replicas, and the corrupt ones where possible. The `marked` shards have an unfinished
+    /// installation of a snapshot whose files are corrupt.
     pub(super) fn begin(
         &mut self,
         records: Vec<ReplicaBoot>,
@@ -73,12 +74,12 @@ impl EventLoop {
             self.start(record);
         }
         for shard in marked {
-            self.damages.stopped(shard, "a snapshot could not be installed to its end");
+            self.damages.stopped(shard, "failed to finish snapshot installation");
             self.damages.report(shard, true);
         }
     }
 
-    /// Starts a hibernated shard. A damaged one is not tried again.
+    /// Starts a hibernated shard. A corrupt one is not retried.
     pub(super) fn open_hibernated(&mut self, shard: ShardId) -> bool {
         self.replicas.hibernated.remove(&shard);
         self.open_again(shard)
@@ -97,7 +98,7 @@ impl EventLoop {
         let record = load_shard(&self.replicas.store, self.replicas.node, shard)?;
         self.metrics.shards_opened.fetch_add(1, Ordering::Relaxed);
         let us = begin.elapsed().as_micros();
-        debug!(shard = shard.0, applied = record.applied, us, "shard opened");
+        debug!(shard = shard.0, applied = record.applied, us, "opened shard");
         Ok(record)
     }
 
@@ -110,24 +111,24 @@ impl EventLoop {
             self.inputs.push(Input::Forgot { shard, term });
         }
         if is_stopped {
-            self.damages.stopped(shard, "the row that says what it has reached cannot be read");
+            self.damages.stopped(shard, "failed to read the shard's applied state row");
         }
-        // Also if a snapshot was only partially installed before the replica was restarted.
+        // Also covers a replica that was restarted with a partially installed snapshot.
         if self.damages.is_stopped(shard) {
             self.inputs.push(Input::Damaged { shard, is_stopped: true });
         }
         true
     }
 
-    /// A shard that cannot be read does not run. The others do.
+    /// Marks an unreadable shard as stopped. The other shards keep running.
     fn leave_out(&mut self, shard: ShardId, error: &BootError) -> bool {
-        assert!(!is_passing(&error.to_string()), "only a new process can open shards: {error}");
+        assert!(!is_passing(&error.to_string()), "resource exhaustion while opening a shard requires a restart: {error}");
         self.damages.stopped(shard, &error.to_string());
         self.statuses.unreadable(shard);
         false
     }
 
-    /// Asks the core to end a replica that was removed from its shard.
+    /// Tells the core to stop a replica that was removed from its shard.
     pub(super) fn stop_removed(&mut self, ended: StoppedReplica) {
         let StoppedReplica { shard, replica_id } = ended;
         if self.replicas.release(ended) {
@@ -137,7 +138,7 @@ impl EventLoop {
         }
     }
 
-    /// Asks the core to end a replica that is to go on alone, unless it does already.
+    /// Tells the core to stop a replica for quorum recovery, unless recovery is already in progress.
     pub(super) fn stop_to_recover(&mut self, recovery: QuorumRecovery) {
         let QuorumRecovery { shard, replica_id, .. } = recovery;
         let is_known = self.replicas.recovering.contains_key(&shard);
@@ -147,19 +148,20 @@ impl EventLoop {
         }
     }
 
-    /// Gives a replica that has ended to the job that has its rows for itself, once the stages are through with them.
+    /// Queues the exclusive job that destroys or recovers a stopped replica. It runs after the stages have finished
+    /// with the replica's rows.
     pub(super) fn end_stopped(&mut self, ended: StoppedReplica) {
         self.statuses.removed(ended.shard);
         let Replicas { removed, recovering, .. } = &self.replicas;
         let job = match recovering.get(&ended.shard) {
             _ if removed.contains(&ended.replica_id) => ExclusiveJob::Destroy(ended),
             Some(recovery) => ExclusiveJob::Recover(*recovery),
-            None => unreachable!("a replica ends only when it is asked to"),
+            None => unreachable!("a replica stops only on request"),
         };
         self.log.run_alone(job);
     }
 
-    /// Starts a replica that goes on alone. Nobody else will lead.
+    /// Restarts a replica after quorum recovery. It campaigns immediately, since it is the only voter.
     pub(super) fn start_alone(&mut self, shard: ShardId) {
         if self.replicas.recovering.remove(&shard).is_some() {
             self.open_again(shard);

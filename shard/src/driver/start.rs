@@ -1,6 +1,4 @@
-//! Starting and stopping a driver.
-//!
-//! Owns its settings, and how its parts are put together. Must never run a step.
+//! Driver configuration, assembly, startup and shutdown.
 
 use std::collections::HashMap;
 use std::io;
@@ -43,17 +41,17 @@ pub struct DriverConfig {
     pub apply: ApplyConfig,
     /// The thread that writes the Raft log.
     pub mode: DriverMode,
-    /// Bytes of unanswered requests above which further ones are refused as `Busy`.
+    /// Bytes of in-flight requests above which new ones are rejected as `Busy`.
     pub request_bytes_max: usize,
-    /// Bytes of messages of other nodes waiting for a step, above which further ones are dropped.
+    /// Bytes of queued peer messages above which new ones are dropped.
     pub message_bytes_max: usize,
     /// Approximate size of the entries that each apply thread gets in one batch. Other shards wait for a batch.
     pub apply_batch_bytes: u64,
     /// Bytes of committed entries waiting to be applied, above which steps pause.
     pub apply_backlog_bytes_max: u64,
-    /// Most threads that apply the vaults of one batch in parallel; 1 for sequential execution.
+    /// Maximum number of threads that apply the vaults of one batch in parallel; 1 for sequential execution.
     pub apply_threads: usize,
-    /// Bytes per second that are read only to detect damage; 0 for none.
+    /// Read rate of the background scrub, in bytes per second; 0 disables it.
     pub scrub_bytes_per_second: u64,
 }
 
@@ -73,12 +71,12 @@ impl Default for DriverConfig {
     }
 }
 
-/// The parts that a driver is started with.
-#[allow(missing_docs, reason = "the types say the rest")]
+/// The dependencies of a driver.
+#[allow(missing_docs, reason = "the types document the remaining fields")]
 pub struct DriverParts {
     pub store: Arc<Store>,
     pub node: NodeId,
-    /// The replicas that run from the start.
+    /// The replicas that start immediately.
     pub records: Vec<ReplicaBoot>,
     /// The replicas that are opened when they are first used.
     pub hibernated: Vec<ReplicaStatus>,
@@ -86,17 +84,17 @@ pub struct DriverParts {
     pub outbox: Arc<dyn Outbox>,
     pub blocks: Arc<dyn BlockListener>,
     pub clock: Arc<dyn Clock>,
-    /// Ends the process after a failure that leaves the disk or the state undefined.
+    /// Terminates the process after a failure that leaves the disk or the state undefined.
     pub fatal: Fatal,
 }
 
-/// Why a driver did not start or did not end cleanly.
+/// An error while starting or stopping a driver.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum DriverError {
-    #[error("cannot start a thread of the driver: {0}")]
+    #[error("failed to spawn driver thread: {0}")]
     Thread(#[from] io::Error),
-    /// The last sync failed.
+    /// The final sync failed.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The snapshot directory cannot be used.
@@ -139,8 +137,8 @@ impl Driver {
         self.reader.clone()
     }
 
-    /// Stops accepting requests, finishes the work in the stages, makes everything written durable and ends the
-    /// threads. Callers that still wait are refused.
+    /// Stops accepting requests, drains the stages, syncs all writes and joins the threads. Requests that are still
+    /// waiting are rejected.
     pub fn shutdown(mut self) -> Result<(), DriverError> {
         self.stop(true)
     }
@@ -148,7 +146,7 @@ impl Driver {
     fn stop(&mut self, flush: bool) -> Result<(), DriverError> {
         let Some(thread) = self.thread.take() else { return Ok(()) };
         self.handle.shared.closed.store(true, Ordering::Release);
-        // If the loop has already ended, joining the thread returns the reason.
+        // If the loop has already exited, joining the thread returns the reason.
         let _ = self.handle.shared.sender.send(Event::Stop { flush });
         thread.join().map_err(|_| DriverError::Panicked)
     }
@@ -156,12 +154,12 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        // `fatal` has already ended the process or logged the failure.
+        // `fatal` has already terminated the process or logged the failure.
         let _ = self.stop(false);
     }
 }
 
-/// A driver without the threads of its event loop and its state machine.
+/// A driver whose event loop and apply threads have not been started.
 pub(crate) struct Assembly {
     pub(crate) event_loop: EventLoop,
     pub(crate) apply: ApplyWorker,
@@ -169,7 +167,7 @@ pub(crate) struct Assembly {
     pub(crate) reader: StateReader,
 }
 
-/// Creates the parts of a driver. The threads of the log and of snapshots start here.
+/// Assembles a driver. Starts the log and snapshot threads.
 pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assembly, DriverError> {
     let (shared, events) = shared_state(&parts, &config)?;
     let DriverParts { store, node, records, hibernated, fatal, .. } = parts;
@@ -232,7 +230,7 @@ pub(crate) fn assemble(parts: DriverParts, config: DriverConfig) -> Result<Assem
     Ok(Assembly { event_loop, apply, handle: ShardHandle { shared: Arc::new(shared) }, reader })
 }
 
-/// What handles share with the driver, and the driver's end of the queue.
+/// Creates the state shared between handles and the driver, and the receiver of the event queue.
 fn shared_state(
     parts: &DriverParts,
     config: &DriverConfig,

@@ -14,7 +14,7 @@ use super::ShardHandle;
 #[derive(Debug, Default)]
 pub(crate) struct StatusChanges {
     version: AtomicU64,
-    /// Shards with a new term or leader. At most one element per replica, whether or not anybody takes them.
+    /// Shards with a new term or leader. Bounded by the number of replicas, even without a consumer.
     leaders: Mutex<BTreeSet<ShardId>>,
 }
 
@@ -45,8 +45,8 @@ fn has_same_structure(one: &ReplicaStatus, other: &ReplicaStatus) -> bool {
 }
 
 impl ShardHandle {
-    /// A number that grows whenever a replica is added or removed, or its leader, members or health change. Requests,
-    /// quiescing and waking leave it alone.
+    /// A counter that increases whenever a replica is added or removed, or its leader, members or health change.
+    /// Requests, quiescing and waking do not change it.
     pub fn status_version(&self) -> u64 {
         self.shared.status_changes.version.load(Ordering::Acquire)
     }

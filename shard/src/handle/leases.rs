@@ -24,14 +24,14 @@ impl ShardHandle {
         Some(read)
     }
 
-    /// Reports when the index of a read is applied here.
+    /// Calls `completion` once the read's index is applied locally.
     pub fn await_applied(&self, shard: ShardId, read: LeaseRead, completion: ReadCompletion) {
         if let Some(waiting) = self.admit_read(completion) {
             self.send(Event::AwaitApplied { shard, index: read.index, waiting });
         }
     }
 
-    /// True if a read that has chosen its height may be answered. Otherwise it must start over with
+    /// True if a read that has chosen its height may be served. Otherwise it must be retried with
     /// [`ShardHandle::read`].
     #[must_use]
     pub fn confirm_lease_read(&self, shard: ShardId, read: LeaseRead) -> bool {

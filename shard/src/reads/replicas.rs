@@ -1,7 +1,7 @@
-//! What a node stores of its shards as a whole: replicas, their vaults, and how much room they take.
+//! Shard-level reads: local replicas, their vaults, and their size on disk.
 //!
-//! Owns estimates of sizes from the indexes of table files, good enough to compare shards. Must never read rows for them,
-//! except the list of a shard's vaults.
+//! Sizes are estimated from SST file indexes, which is accurate enough to compare shards. An estimate reads no rows
+//! except the shard's list of vaults.
 
 use ledger_shard_core::query::{self, QueryError};
 use ledger_shard_core::rows::{
@@ -17,7 +17,7 @@ use crate::damage::is_passing;
 use crate::snapshots::SnapshotError;
 use crate::snapshots::owned_vaults::owned_vaults;
 
-/// Most vaults of a shard that are measured. With more of them, the others count as the average.
+/// Maximum number of vaults measured per shard. The rest are extrapolated from the average.
 const VAULTS_MEASURED_MAX: usize = 1_024;
 
 impl StateReader {
@@ -26,8 +26,8 @@ impl StateReader {
         boot::replica_here(&self.store, node, shard)
     }
 
-    /// See [`crate::boot::log_end`]. A damaged replica goes on alone only if no other is left, so its log counts as the
-    /// shortest one.
+    /// See [`crate::boot::log_end`]. A corrupt replica reports the shortest possible log, so that quorum recovery picks
+    /// it only as a last resort.
     pub fn log_end(&self, node: NodeId, shard: ShardId) -> Option<LogEnd> {
         let end = boot::log_end(&self.store, node, shard)?;
         let shortest = LogEnd { term: 1, index: 0, command_ns: 0 };
@@ -39,13 +39,14 @@ impl StateReader {
         boot::is_gone(&self.store, shard)
     }
 
-    /// The vaults that a shard owns here, in order. Errors if the store cannot be read or a row is malformed.
+    /// The vaults that a shard owns locally, in order. Returns an error if the store cannot be read or a row is
+    /// malformed.
     pub fn owned_vaults(&self, shard: ShardId) -> Result<Vec<VaultRef>, SnapshotError> {
         owned_vaults(&self.view(), shard)
     }
 
-    /// The same with their rows. `None` stands for a row that is missing or cannot be read. The latter is reported, and hides
-    /// no other vault.
+    /// The vaults that a shard owns locally, with their rows. `None` stands for a missing or unreadable row. An
+    /// unreadable row is reported as corruption and does not hide other vaults.
     pub fn owned_rows(
         &self,
         shard: ShardId,
@@ -70,8 +71,8 @@ impl StateReader {
         Ok(rows)
     }
 
-    /// The vaults that were released and that no shard has adopted here since, with their rows. `None` stands for a row that
-    /// cannot be read: it may be one of them. What comes after a part of the table that the disk has lost is not found.
+    /// The released vaults that no local shard has adopted since, with their rows. `None` stands for an undecodable
+    /// row, which may belong to a released vault. The scan ends at the first corrupt block.
     pub fn released_rows(&self) -> Result<Vec<(VaultRef, Option<VaultRow>)>, SnapshotError> {
         let (view, (from, to)) = (self.view(), vault_rows_range());
         let mut rows = Vec::new();
@@ -90,8 +91,8 @@ impl StateReader {
         }
     }
 
-    /// True if a command for the vault would stop the state machine of this shard: the vault's state is damaged, or that of an
-    /// owner before the shard. Waits like [`StateReader::prove`].
+    /// True if a command for the vault would stop this shard's state machine: the vault's state is corrupt, or belongs
+    /// to a previous owner. Blocks like [`StateReader::prove`].
     pub fn is_damaged(&self, shard: ShardId, vault: VaultRef) -> bool {
         match self.prove(vault, &[StateKey::descriptor()], None) {
             Err(QueryError::Fault(fault)) => !is_passing(&fault.to_string()),
@@ -99,7 +100,8 @@ impl StateReader {
         }
     }
 
-    /// True if the shard has adopted the vault and its row here does not say so, which is reported.
+    /// True if the shard has adopted the vault but the local row is that of an earlier owner. Reports this as
+    /// corruption.
     fn is_of_earlier_owner(&self, shard: ShardId, vault: VaultRef) -> bool {
         let view = self.view();
         let line = view.get(Family::Vaults, &owned_row_key(shard, vault)).ok().flatten();
@@ -113,8 +115,8 @@ impl StateReader {
         is_so
     }
 
-    /// Approximate bytes of a shard's vaults on this node, without its log and without what was written in the last
-    /// moments; 0 if its vaults cannot be listed.
+    /// Approximate bytes of a shard's vaults on this node, excluding its log and the most recent writes; 0 if its
+    /// vaults cannot be listed.
     pub fn shard_bytes(&self, shard: ShardId) -> u64 {
         let Ok(vaults) = owned_vaults(&self.view(), shard) else { return 0 };
         let step = vaults.len().div_ceil(VAULTS_MEASURED_MAX).max(1);
@@ -124,7 +126,7 @@ impl StateReader {
         (bytes / count.max(1)).saturating_mul(vaults.len() as u64)
     }
 
-    /// Approximate bytes of a vault on this node, without what was written in the last moments.
+    /// Approximate bytes of a vault on this node, excluding the most recent writes.
     pub fn vault_bytes(&self, vault: VaultRef) -> u64 {
         let (from, to) = vault_range(vault);
         let sizes = VAULT_FAMILIES.map(|family| self.store.approximate_bytes(family, &from, &to));

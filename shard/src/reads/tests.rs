@@ -1,4 +1,4 @@
-//! Views of a real database.
+//! Tests for views of a real database.
 
 use ledger_proof::EntryPosition;
 use ledger_shard_core::apply::genesis_rows;
@@ -27,7 +27,7 @@ fn scanned(view: &dyn StateView, from: &[u8], to: &[u8], stop_at: usize) -> Vec<
 }
 
 #[test]
-fn a_snapshot_is_not_moved_by_later_writes() {
+fn pinned_view_ignores_later_writes() {
     let (_directory, store) = new_store();
     store.write(&[row(b"a", Some(b"1")), row(b"b", Some(b"1"))]).unwrap();
     let (snapshot, live) = (StoreView::pinned(&store), StoreView::live(&store));
@@ -42,11 +42,11 @@ fn a_snapshot_is_not_moved_by_later_writes() {
     let one = |text: &[u8]| Some(text.to_vec());
     assert_eq!(get(&snapshot), [None, one(b"1"), None, one(b"1")]);
     assert_eq!(get(&live), [one(b"2"), one(b"2"), None, None]);
-    assert_eq!(live.get(Family::History, b"a").unwrap(), None, "families are apart");
+    assert_eq!(live.get(Family::History, b"a").unwrap(), None, "column families are separate");
 }
 
 #[test]
-fn the_store_behaves_like_rows_in_memory() {
+fn store_view_matches_in_memory_model() {
     let (_directory, store) = new_store();
     let mut memory = MemoryRows::default();
     let keys: [&[u8]; 7] = [b"", b"\x00", b"a", b"a\x00", b"ab", b"b", b"\xff\xff"];
@@ -59,7 +59,7 @@ fn the_store_behaves_like_rows_in_memory() {
     for from in keys {
         for to in keys {
             for stop_at in [1, 2, 100] {
-                // Rows in memory reject a range that ends before it begins; here it is empty.
+                // The in-memory model rejects an inverted range; the store treats it as empty.
                 let expected =
                     if from <= to { scanned(&memory, from, to, stop_at) } else { Vec::new() };
                 assert_eq!(scanned(&snapshot, from, to, stop_at), expected, "{from:?}..{to:?}");
@@ -74,7 +74,7 @@ fn the_store_behaves_like_rows_in_memory() {
 }
 
 #[test]
-fn a_damaged_block_of_vault_rows_hides_only_what_was_not_written_again() {
+fn corrupt_block_hides_only_vault_rows_not_rewritten() {
     let position = EntryPosition { shard: 1, term: 1, index: 1, timestamp_ns: 1 };
     let rows_of = |vault| genesis_rows(vault, OwnerEpoch(1), position);
     let vaults: Vec<VaultRef> = (0..200).map(|number| VaultRef::new(1, number)).collect();

@@ -1,7 +1,7 @@
 //! Point reads without a RocksDB snapshot.
 //!
-//! A query takes the vault's row from the store's cache and all other rows from the live database. Its result counts if the
-//! vault was not written meanwhile. Otherwise the query runs again under a snapshot.
+//! A query takes the vault's row from the store's cache and all other rows from the live database. The result is valid
+//! if the vault was not written in the meantime. Otherwise the query is retried under a snapshot.
 
 use ledger_proof::ReadFault;
 use ledger_shard_core::query::QueryError;
@@ -47,7 +47,7 @@ impl StateView for TipView<'_> {
 }
 
 impl StateReader {
-    /// A view with the vault's current row. Errors if it has none, or that cannot be read.
+    /// A view with the vault's current row. Returns an error if the row is missing or unreadable.
     pub(super) fn tip_view(&self, vault: VaultRef) -> Result<TipView<'_>, QueryError> {
         let live = StoreView::live(&self.store);
         let load = || live.get(Family::Vaults, &vault_row_key(vault));
@@ -55,8 +55,8 @@ impl StateReader {
         Ok(TipView { live, vault, tip })
     }
 
-    /// Runs a short query on one state of a vault, and reports damage. The first run may see rows of different states, and
-    /// is then discarded even if it failed.
+    /// Runs a short query on a consistent state of a vault, and reports corruption. If the optimistic first run raced
+    /// with a write, its result is discarded, even if it is an error.
     pub(crate) fn point_read<T>(
         &self,
         vault: VaultRef,

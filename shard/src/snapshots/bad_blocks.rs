@@ -1,9 +1,9 @@
-//! Damaged blocks under the rows that a snapshot replaces: once no vault needs one, it is replaced with an empty one.
+//! Replaces corrupt SST blocks with empty ones while a snapshot replaces their rows.
 //!
-//! Owns when that is. A block may hold rows of several vaults and shards. Each of those shards detects it, because its
-//! ranges cannot be read completely, and is rebuilt; the last one empties the block. Must never empty a block under
-//! rows that were not replaced: older versions of them would become visible. So it counts vaults, not their owners: a
-//! shard that was rebuilt may adopt a vault afterwards whose rows in the block nobody has replaced.
+//! A block may hold rows of several vaults and shards. Each of those shards fails to read its ranges and is rebuilt;
+//! the last rebuild empties the block. A block must not be emptied while it holds rows that were not replaced, because
+//! older versions of them would become visible. Progress is therefore tracked per vault, not per shard: a rebuilt shard
+//! may later adopt a vault whose rows in the block were never replaced.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -16,12 +16,12 @@ use tracing::{info, warn};
 use crate::reads::{first_key, last_key, read_piece};
 use crate::store::{BadBlock, Store, StoreError};
 
-/// Most damaged blocks that are checked under one vault's rows of one family.
+/// Maximum number of corrupt blocks checked per vault and column family.
 const BLOCKS_MAX: usize = 1024;
 /// Bytes read at a time.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// The rows of a family that a shard is about to replace.
+/// The rows of a column family that a shard is about to replace.
 pub(super) struct ReplacedRows<'a> {
     pub(super) store: &'a Store,
     /// Vaults whose rows are all replaced.
@@ -30,7 +30,8 @@ pub(super) struct ReplacedRows<'a> {
 }
 
 impl ReplacedRows<'_> {
-    /// Empties the damaged blocks under these rows that no other vault needs. The vaults must no longer be readable.
+    /// Empties the corrupt blocks that hold these rows and that no other vault needs. The vaults must already be hidden
+    /// from readers.
     pub(super) fn empty_bad_blocks(&self) {
         for &vault in self.vaults {
             for _ in 0..BLOCKS_MAX {
@@ -41,10 +42,10 @@ impl ReplacedRows<'_> {
                     break;
                 }
                 match block.make_empty(|| self.first_bad_block(vault)) {
-                    Ok(true) => info!(%vault, ?block, "a damaged block is empty now"),
+                    Ok(true) => info!(%vault, ?block, "emptied corrupt SST block"),
                     Ok(false) => break,
                     Err(error) => {
-                        warn!(%vault, %error, "a damaged block stays");
+                        warn!(%vault, %error, "failed to empty corrupt SST block");
                         break;
                     }
                 }
@@ -64,10 +65,11 @@ impl ReplacedRows<'_> {
         None
     }
 
-    /// The vaults with rows in the block, or whose readers can reach it, without those that were replaced before. `None`
-    /// if they cannot be determined.
+    /// The vaults with rows in the block, or whose readers can reach it, excluding those already replaced. `None` if
+    /// they cannot be determined.
     fn vaults_in(&self, vault: VaultRef, block: &BadBlock) -> Option<BTreeSet<VaultRef>> {
-        // Their readers may no longer reach the block, which ends no search: it may go on behind them.
+        // Reads of replaced vaults may no longer hit the block. The search skips them, since the block may extend
+        // beyond them.
         let replaced = self.store.replaced_in(block, []);
         let mut found = BTreeSet::from([vault]);
         let mut next = self.next_vault(vault).ok()?;
@@ -132,7 +134,7 @@ mod tests {
     use crate::tests::{new_store, open_store};
 
     #[test]
-    fn a_block_stays_until_the_rows_of_every_vault_in_it_are_replaced() {
+    fn corrupt_block_is_kept_until_all_its_vaults_are_replaced() {
         let family = Family::Latest;
         let vaults = [1, 2, 3].map(|vault| VaultRef::new(10, vault));
         let (directory, store) = new_store();
@@ -152,7 +154,7 @@ mod tests {
             let (from, to) = (vault_range(vaults[0]).0, vault_range(vaults[2]).1);
             read_piece(&store, family, &from..&to, PIECE_BYTES).is_ok()
         };
-        // The owner of the second vault may have adopted the third since it was rebuilt: that one counts all the same.
+        // The owner of the second vault may have adopted the third after its rebuild; the third must still be replaced.
         for (vault, is_last) in [(vaults[1], false), (vaults[0], false), (vaults[2], true)] {
             assert!(!is_readable());
             let vaults = &BTreeSet::from([vault]);

@@ -1,7 +1,7 @@
-//! Creating a snapshot: writes a shard's rows at one moment into files.
+//! Snapshot creation: writes a point-in-time copy of a shard's rows to files.
 //!
-//! Owns which rows a snapshot has and in which order. Must never read from two views, or keep the view longer than
-//! writing the files takes.
+//! This module defines which rows a snapshot contains, and their order. All rows come from a single RocksDB snapshot,
+//! which is released as soon as the files are written.
 
 use std::fs;
 use std::path::PathBuf;
@@ -28,14 +28,14 @@ use crate::store::Store;
 pub(super) struct SnapshotTarget {
     pub(super) id: SnapshotId,
     pub(super) cluster: ClusterId,
-    /// Created here; must not exist.
+    /// The directory to create; must not exist.
     pub(super) directory: PathBuf,
-    /// Bytes after which a file ends.
+    /// Target size of each file, in bytes.
     pub(super) file_bytes_aim: u64,
 }
 
-/// Creates a snapshot for a replica. Every file is durable when this returns. Errors if the replica is not in the
-/// snapshot's configuration: raft would reject it there.
+/// Creates a snapshot for a replica. Every file is durable when this returns. Returns an error if the replica is not in
+/// the snapshot's configuration, because Raft would reject the snapshot.
 pub(super) fn create_snapshot(
     store: &Store,
     wanted: &CreateSnapshot,
@@ -47,7 +47,7 @@ pub(super) fn create_snapshot(
     let view = StoreView::pinned(store);
     let corrupt = |detail: &str| SnapshotError::Corrupt { shard, detail: detail.to_owned() };
     let row = view.get(Family::Vaults, &shard_row_key(shard))?;
-    let row = row.ok_or_else(|| corrupt("it has no row"))?;
+    let row = row.ok_or_else(|| corrupt("the shard row is missing"))?;
     let row = ShardRow::decode(&row).map_err(|error| corrupt(&error.to_string()))?;
     if !is_member(&row, wanted.to.replica_id.0) {
         let (replica, index) = (wanted.to.replica_id, row.applied_index);
@@ -83,8 +83,8 @@ struct SnapshotCutter<'a> {
 }
 
 impl SnapshotCutter<'_> {
-    /// Writes the shard's row, its vaults' rows and its owned table; returns the vaults, in order. A vault that the
-    /// shard has released stays in its snapshots until another shard has adopted it: the directory may still give it
+    /// Writes the shard's row, its vaults' rows and its owned table; returns the vaults, in order. A released vault
+    /// stays in the shard's snapshots until another shard has adopted it, because the metadata may still assign it
     /// back.
     fn tables(&mut self, shard: ShardId, row: &ShardRow) -> Result<Vec<VaultRef>, SnapshotError> {
         self.out.push(Family::Vaults, &shard_row_key(shard), &row.encode())?;
@@ -98,7 +98,7 @@ impl SnapshotCutter<'_> {
             match (line.state, row) {
                 (_, Some(row)) if row.owner == shard => {}
                 (OwnedState::Released, _) => continue,
-                // No log entry ends that, unlike the next case.
+                // Unlike the next case, applying more log entries cannot resolve this.
                 (OwnedState::Active, Some(row)) if line.is_after(&row) => {
                     return Err(corrupt(format!("vault {vault} has the row of an earlier owner")));
                 }

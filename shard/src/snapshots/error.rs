@@ -1,6 +1,4 @@
-//! Errors of snapshots, as types.
-//!
-//! Owns their messages. Must never decide how an error is handled.
+//! Snapshot error types.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,56 +13,56 @@ use thiserror::Error;
 
 use crate::store::StoreError;
 
-/// Why a snapshot could not be created, served, received or installed.
+/// An error while creating, serving, receiving or installing a snapshot.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum SnapshotError {
-    #[error("cannot {doing} {}: {source}", path.display())]
+    #[error("failed to {doing} {}: {source}", path.display())]
     File { doing: &'static str, path: PathBuf, source: io::Error },
     #[error("the disk is full")]
     DiskFull,
-    #[error("snapshot {0} is not here")]
+    #[error("snapshot {0} not found on this node")]
     Unknown(SnapshotId),
     #[error("snapshot {id} has no file {file}")]
     UnknownFile { id: SnapshotId, file: u32 },
-    #[error("file {file} ends at byte {bytes}, before {offset}")]
+    #[error("offset {offset} is beyond the end of file {file} ({bytes} bytes)")]
     BeyondEnd { file: u32, offset: u64, bytes: u64 },
     #[error("the snapshot belongs to cluster {found}")]
     OtherCluster { found: ClusterId },
-    #[error("shard {0} receives its snapshot elsewhere by now")]
+    #[error("a newer snapshot transfer for shard {0} has superseded this one")]
     Replaced(ShardId),
-    #[error("shard {0} installs a snapshot")]
+    #[error("shard {0} is installing a snapshot")]
     Installing(ShardId),
     /// The snapshot was not verified since the process started.
     #[error("snapshot {0} was not verified")]
     NotVerified(SnapshotId),
-    #[error("bytes for byte {offset} of file {file} came, {} are next", next_text(*.next))]
+    #[error("received chunk at offset {offset} of file {file}, expected {}", next_text(*.next))]
     WrongPlace {
         file: u32,
         offset: u64,
         /// The expected file and offset; `None` if nothing is missing.
         next: Option<(u32, u64)>,
     },
-    #[error("the bytes for byte {offset} of file {file} do not have their digest")]
+    #[error("digest mismatch in chunk at offset {offset} of file {file}")]
     ChunkDigest { file: u32, offset: u64 },
-    #[error("{len} bytes for byte {offset} of file {file} do not fit its {bytes}")]
+    #[error("chunk of {len} bytes at offset {offset} does not fit file {file} ({bytes} bytes)")]
     ChunkLength { file: u32, offset: u64, len: usize, bytes: u64 },
-    /// A complete file does not match the manifest's digest. It was emptied and can be fetched again.
-    #[error("file {file} has another digest than its manifest says and was emptied")]
+    /// A complete file does not match the manifest's digest. It was truncated and can be fetched again.
+    #[error("file {file} does not match its digest in the manifest and was truncated")]
     FileDigest { file: u32 },
-    #[error("file {file} is not complete at byte {offset}")]
+    #[error("file {file} is incomplete at offset {offset}")]
     Incomplete { file: u32, offset: u64 },
-    #[error("the manifest of a snapshot of shard {shard} is damaged: {detail}")]
+    #[error("the snapshot manifest of shard {shard} is corrupt: {detail}")]
     Manifest { shard: ShardId, detail: String },
     /// The content is not a valid state of the shard.
     #[error(transparent)]
     Refused(#[from] VerifyError),
-    #[error("replica {replica} is no member of shard {shard} at entry {index}")]
+    #[error("replica {replica} is not a member of shard {shard} at index {index}")]
     NotAMember { shard: ShardId, replica: ReplicaId, index: u64 },
-    /// The replica's state was replaced by an older one, and it has not applied the vault's release again yet.
-    #[error("shard {shard} cannot be cut yet: vault {vault} has a later owner here")]
+    /// The replica's state was replaced by an older one, and it has not reapplied the vault's release yet.
+    #[error("cannot snapshot shard {shard} yet: vault {vault} has a later owner on this node")]
     LaterOwner { shard: ShardId, vault: VaultRef },
-    #[error("shard {shard} cannot be cut: {detail}")]
+    #[error("failed to snapshot shard {shard}: {detail}")]
     Corrupt { shard: ShardId, detail: String },
     /// Rows could not be read.
     #[error(transparent)]
@@ -72,16 +70,16 @@ pub enum SnapshotError {
     /// The database failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("the node stops")]
+    #[error("the node is shutting down")]
     Stopped,
 }
 
 fn next_text(next: Option<(u32, u64)>) -> String {
-    next.map_or_else(|| "none".to_owned(), |(file, offset)| format!("{offset} of file {file}"))
+    next.map_or_else(|| "none".to_owned(), |(file, offset)| format!("offset {offset} of file {file}"))
 }
 
 impl SnapshotError {
-    /// True if the error is caused by damaged rows in the store here.
+    /// True if the error is caused by corrupt rows in the local store.
     pub(super) fn is_damage(&self) -> bool {
         matches!(
             self,
@@ -99,30 +97,30 @@ impl SnapshotError {
     }
 }
 
-/// Why a snapshot's content is rejected. The sender or the transfer is at fault.
+/// Invalid snapshot content, caused by the sender or the transfer.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum VerifyError {
-    #[error("file {file} is out of the order of families")]
+    #[error("file {file} is out of column family order")]
     FileOrder { file: u32 },
-    #[error("file {file} is no run of records at byte {offset}")]
+    #[error("invalid record framing in file {file} at offset {offset}")]
     Framing { file: u32, offset: u64 },
-    #[error("the keys of file {file} do not ascend at row {row}")]
+    #[error("the keys of file {file} are out of order at row {row}")]
     KeyOrder { file: u32, row: u64 },
-    #[error("file {file} has {found} rows, not {expected}")]
+    #[error("file {file} has {found} rows, expected {expected}")]
     RowCount { file: u32, found: u64, expected: u64 },
-    #[error("the shard's row is not the manifest's")]
+    #[error("the shard row does not match the manifest")]
     ShardRow,
     #[error("member {0} is not in the table of replicas")]
     Member(u64),
-    #[error("the {} family has rows of others than the shard's vaults", family.name())]
+    #[error("column family {} has rows outside the shard's vaults", family.name())]
     ForeignRows { family: Family },
     /// The owned table and the vaults' rows are inconsistent.
     #[error("vault {vault}: {what}")]
     Ownership { vault: VaultRef, what: &'static str },
-    #[error("vault {vault}: its row is malformed: {source}")]
+    #[error("vault {vault}: malformed vault row: {source}")]
     Row { vault: VaultRef, source: DecodeError },
-    #[error("vault {0}: its row names rows, but it is purged")]
+    #[error("vault {0} is purged, but its vault row still refers to data")]
     NotPurged(VaultRef),
     /// A vault's rows contradict each other.
     #[error("vault {vault}, block {}: {}", issue.height, issue.detail)]

@@ -1,7 +1,6 @@
-//! A snapshot's files: their location, and writing and reading their records in order.
+//! Snapshot files: directory layout, and sequential reading and writing of records.
 //!
-//! Owns the directory layout. The framing of records is in `ledger_shard_core::key_values`. Must never check a key or a
-//! value.
+//! Record framing is defined in `ledger_shard_core::key_values`. Keys and values are not validated here.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -21,9 +20,9 @@ use crate::fail_point;
 
 /// Directory of all snapshots inside the data directory.
 pub(super) const DIRECTORY: &str = "snapshots";
-/// Directory of the snapshots that were created here.
+/// Directory of outgoing snapshots.
 pub(super) const OUT: &str = "out";
-/// Directory of the snapshots that are being received.
+/// Directory of incoming snapshots.
 pub(super) const IN: &str = "in";
 /// File with a received snapshot's manifest, beside its files.
 pub(super) const MANIFEST: &str = "manifest";
@@ -51,7 +50,7 @@ pub(super) fn remove_directory(path: &Path) -> Result<(), SnapshotError> {
     }
 }
 
-/// Makes the names in a directory durable.
+/// Syncs a directory, making its entries durable.
 pub(super) fn sync_directory(path: &Path) -> Result<(), SnapshotError> {
     let synced = File::open(path).and_then(|directory| directory.sync_all());
     synced.map_err(SnapshotError::file("sync", path))
@@ -61,7 +60,7 @@ pub(super) fn digest_of(hasher: Sha256) -> Digest {
     Digest(hasher.finalize().into())
 }
 
-/// Writes records into numbered files of bounded length, one family after the other.
+/// Writes records into numbered files of bounded length, one column family at a time.
 pub(super) struct KeyValueWriter<'a> {
     directory: &'a Path,
     bytes_aim: u64,
@@ -84,7 +83,7 @@ impl<'a> KeyValueWriter<'a> {
         KeyValueWriter { directory, bytes_aim, open: None, files: Vec::new() }
     }
 
-    /// Adds a record. Keys ascend within a family, and families come one after the other.
+    /// Appends a record. Records must be ordered by column family, then by key.
     pub(super) fn push(
         &mut self,
         family: Family,
@@ -93,7 +92,7 @@ impl<'a> KeyValueWriter<'a> {
     ) -> Result<(), SnapshotError> {
         let bytes = (KEY_VALUE_HEADER_LEN + key.len() + value.len()) as u64;
         let fits = key.len() <= RECORD_KEY_BYTES_MAX && value.len() <= RECORD_VALUE_BYTES_MAX;
-        assert!(fits, "rows are far smaller than what a record holds");
+        assert!(fits, "row exceeds the maximum record size");
         let aim = self.bytes_aim;
         let is_full = |open: &OpenFile| open.family != family || open.bytes + bytes > aim;
         if self.open.as_ref().is_some_and(is_full) {
@@ -117,7 +116,7 @@ impl<'a> KeyValueWriter<'a> {
         let Some(mut open) = self.open.take() else { return Ok(()) };
         let written = open.out.flush().and_then(|()| open.out.get_ref().sync_all());
         written.map_err(SnapshotError::file("write", &open.path))?;
-        assert!(open.bytes <= FILE_BYTES_MAX, "a file has its aim or one record");
+        assert!(open.bytes <= FILE_BYTES_MAX, "snapshot file exceeds the maximum size");
         let OpenFile { family, rows, bytes, hasher, .. } = open;
         self.files.push(SnapshotFile { family, rows, bytes, digest: digest_of(hasher) });
         fail_point!("snapshot::cut_file");

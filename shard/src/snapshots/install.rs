@@ -1,13 +1,12 @@
-//! Replacing a shard's state with a verified snapshot, so that after a crash at any point it is either complete or
-//! resumed at the next start.
+//! Crash-safe snapshot installation: replaces a shard's state with a verified snapshot.
 //!
-//! Owns the steps and the marker with which the next start resumes. Must never allow reads of a half-replaced vault:
-//! its row is absent from the first step to the last.
+//! A durable marker lets the next startup resume an interrupted installation. A partially replaced vault is never
+//! readable, because its row is absent from the first step to the last.
 //!
-//! Marker, in the meta family: `install/ ‖ shard u64` -> `kind u8 ‖ id 16 ‖ SHA-256 of the manifest 32 ‖ replica ID u64
-//! ‖ term u64 ‖ vote u64 ‖ commit u64`, integers big-endian. The kind is 1 for a replica that installs a later state, 2
-//! for the same in a replica whose rows are damaged, and 3 for a damaged state that is replaced while the log and the
-//! hard state stay.
+//! The marker is stored in the meta column family: `install/ ‖ shard u64` -> `kind u8 ‖ id 16 ‖ SHA-256 of the manifest
+//! 32 ‖ replica ID u64 ‖ term u64 ‖ vote u64 ‖ commit u64`, integers big-endian. The kind is 1 for a replica that
+//! installs a later state, 2 for the same in a replica with corrupt rows, and 3 for a corrupt state that is replaced
+//! while the log and the hard state are kept.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -45,7 +44,7 @@ use crate::store::{Store, StoreBatch, StoreError};
 const MARKER_PREFIX: &[u8] = b"install/";
 /// Bytes of rows in one batch; a single larger row gets its own batch.
 const BATCH_BYTES: usize = 1 << 20;
-/// Bytes of rows of a family after which they are flushed, so that they do not fill the memtables.
+/// Bytes written to a column family between flushes, so that the rows do not fill the memtables.
 const FLUSH_BYTES: usize = 16 << 20;
 
 /// Called with a record's key and value.
@@ -55,15 +54,15 @@ type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), SnapshotError> + 'a;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// Vaults with an older state here, and the log.
+    /// Vaults whose local state is older, and the log.
     Newer = 1,
-    /// All vaults of the shard, because rows here are damaged, and the log.
+    /// All vaults of the shard, because local rows are corrupt, and the log.
     Everything = 2,
     /// All vaults of the shard, but not the log.
     State = 3,
 }
 
-/// Everything that the next start needs to resume.
+/// The state that the next startup needs to resume an installation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Marker {
     pub(super) kind: Kind,
@@ -74,7 +73,7 @@ pub(super) struct Marker {
 }
 
 impl Marker {
-    /// The marker of an installation; `is_damaged` says whether the replica's rows are damaged.
+    /// The marker of an installation; `is_damaged` is true if the replica has corrupt rows.
     pub(super) fn of(wanted: &InstallSnapshot, is_damaged: bool) -> Marker {
         let kind = match (wanted.keeps_log, is_damaged) {
             (true, _) => Kind::State,
@@ -122,13 +121,13 @@ impl Marker {
     }
 }
 
-/// One installation. The steps are called in order; each may be repeated.
+/// One installation. The steps are called in order; each is idempotent.
 pub(super) struct Install<'a> {
     store: &'a Store,
     manifest: &'a SnapshotManifest,
     directory: PathBuf,
     marker: Marker,
-    /// The state machine that must drop the vaults from memory; `None` while nothing runs.
+    /// The state machine that must evict the vaults from memory; `None` during startup.
     applier: Option<&'a Mutex<Applier>>,
     plan: Plan,
 }
@@ -136,27 +135,27 @@ pub(super) struct Install<'a> {
 /// What an installation does with the vaults.
 #[derive(Default)]
 struct Plan {
-    /// The snapshot's vaults that are installed; the others are at least as new here.
+    /// The snapshot's vaults to install; the local state of the others is at least as new.
     taken: BTreeSet<VaultRef>,
-    /// Vaults that the shard owned here but does not own in the snapshot.
+    /// Vaults that the shard owned locally but does not own in the snapshot.
     dropped: BTreeSet<VaultRef>,
-    /// The owners here of all these vaults when that was decided.
+    /// The local owners of all these vaults at planning time.
     owners: Vec<(VaultRef, Owner)>,
-    /// Vaults with damaged rows that stay as they are, because the table of this other shard has them.
+    /// Vaults with corrupt rows that are left untouched, because the given other shard owns them.
     left: Vec<(VaultRef, ShardId)>,
 }
 
 impl Plan {
-    /// The vaults whose rows here go.
+    /// The vaults whose local rows are deleted.
     fn replaced(&self) -> Vec<VaultRef> {
         self.taken.iter().chain(&self.dropped).copied().collect()
     }
 }
 
-/// The shard that has a vault here, and since which epoch; `None` for a vault without a readable row.
+/// A vault's local owner and its ownership epoch; `None` for a vault without a readable row.
 type Owner = Option<(ShardId, OwnerEpoch)>;
 
-/// Runs all steps. Errors with `Stopped` if the node is stopping; the next start resumes.
+/// Runs all steps. Returns `Stopped` if the node is shutting down; the next startup resumes.
 pub(super) fn run(mut install: Install<'_>, stop: &AtomicBool) -> Result<(), SnapshotError> {
     install.mark()?;
     fail_point!("snapshot::install_marker");
@@ -190,7 +189,7 @@ impl<'a> Install<'a> {
         Ok(install)
     }
 
-    /// Vaults whose rows are damaged and belong to another shard, which must be repaired too.
+    /// Vaults with corrupt rows that belong to another shard, which must be repaired too.
     pub(super) fn left_damaged(&self) -> &[(VaultRef, ShardId)] {
         &self.plan.left
     }
@@ -217,8 +216,8 @@ impl<'a> Install<'a> {
         })?;
         let shard = self.manifest.shard;
         let listed = match listed_vaults(&view, shard) {
-            // Rows of vaults that the shard has given up since are left behind; nobody reads them. Vaults that it got after
-            // the snapshot return to the table when their first entries are applied again.
+            // This leaks the rows of vaults that the shard has released since, which are never read. Vaults that it
+            // adopted after the snapshot return to the table when their first entries are reapplied.
             Err(_) if self.replaces_all() => Vec::new(),
             listed => listed?,
         };
@@ -226,7 +225,7 @@ impl<'a> Install<'a> {
             if line.state != OwnedState::Active || present.contains(&vault) {
                 continue;
             }
-            // Without a row it is one that an earlier, unfinished installation has started to drop.
+            // A vault without a row was partially dropped by an earlier, unfinished installation.
             let owner = owner_in(self.stored(&view, vault)?.as_ref());
             if let Some(other) = self.later_owner_of_damaged(&view, vault, line.owner_epoch) {
                 plan.left.push((vault, other));
@@ -238,8 +237,8 @@ impl<'a> Install<'a> {
         Ok(plan)
     }
 
-    /// The other shard that has a vault since a later epoch than `epoch`, if the vault's row cannot tell because it is
-    /// damaged. To replace that row would take the vault away from its owner on this node alone.
+    /// The other shard that has owned a vault since an epoch later than `epoch`, if the vault's own row is corrupt.
+    /// Replacing that row would take the vault away from its owner on this node only.
     fn later_owner_of_damaged(
         &self,
         view: &StoreView<'_>,
@@ -255,16 +254,16 @@ impl<'a> Install<'a> {
         other.filter(|&(_, since)| since > epoch).map(|(other, _)| other)
     }
 
-    /// True if the data here is damaged and therefore not compared with the snapshot.
+    /// True if the local data is corrupt, and therefore not compared with the snapshot.
     fn replaces_all(&self) -> bool {
         self.marker.kind != Kind::Newer
     }
 
-    /// Step 1, durable: writes the marker and removes the vaults' rows, which hides the vaults from here on. The shard
-    /// lists them already, so that whatever ends this installation finds the rows that it has written.
+    /// Step 1, durable: writes the marker and removes the vaults' rows, which hides the vaults. Also adds them to the
+    /// shard's owned table, so that whatever supersedes this installation finds the rows that it has written.
     ///
-    /// Another shard may have adopted one of the vaults since they were chosen. Then they are chosen again. From this
-    /// step on none can be adopted, because that needs the vault's row.
+    /// If another shard has adopted one of the vaults since planning, the plan is recomputed. After this step none can
+    /// be adopted, because adoption needs the vault's row.
     pub(super) fn mark(&mut self) -> Result<(), SnapshotError> {
         while !self.try_mark()? {
             self.plan = self.new_plan()?;
@@ -272,7 +271,7 @@ impl<'a> Install<'a> {
         Ok(())
     }
 
-    /// False if a vault has another owner than when it was chosen; then nothing is written.
+    /// Returns false, and writes nothing, if a vault's owner has changed since planning.
     fn try_mark(&self) -> Result<bool, SnapshotError> {
         let replaced = self.plan.replaced();
         let mut batch = self.store.batch(64 * replaced.len());
@@ -293,7 +292,7 @@ impl<'a> Install<'a> {
             Ok(())
         })?;
         self.alone(|| {
-            // Under the lock that adoptions are applied under, too.
+            // Adoptions are applied under the same lock.
             let is_current = self.has_same_owners()?;
             if is_current {
                 batch.write()?;
@@ -313,8 +312,8 @@ impl<'a> Install<'a> {
         Ok(true)
     }
 
-    /// Step 2: deletes the vaults' old rows and writes the snapshot's, without the write-ahead log. Every file's digest
-    /// is compared once more.
+    /// Step 2: deletes the vaults' old rows and writes the snapshot's, bypassing the write-ahead log. Verifies every
+    /// file's digest again.
     pub(super) fn write_rows(&self, stop: &AtomicBool) -> Result<(), SnapshotError> {
         VAULT_FAMILIES.into_iter().try_for_each(|family| self.write_family(family, stop))
     }
@@ -428,7 +427,7 @@ impl<'a> Install<'a> {
         change_alone(self.applier, self.manifest.shard, &self.plan.replaced(), change)
     }
 
-    /// Visits the snapshot's records of one family in order, and compares each file's digest at its end.
+    /// Visits the snapshot's records of one column family in order, and verifies each file's digest at its end.
     fn records(&self, family: Family, visit: &mut Visit<'_>) -> Result<(), SnapshotError> {
         let files = (0..).zip(&self.manifest.files);
         for (number, line) in files.filter(|(_, line)| line.family == family) {
@@ -464,12 +463,12 @@ fn owner_in(stored: Option<&VaultRow>) -> Owner {
     stored.map(|row| (row.owner, row.owner_epoch))
 }
 
-/// True if the stored vault is at least as new as the snapshot's row and not damaged, or belongs to another shard now.
+/// True if the stored vault is intact and at least as new as the snapshot's row, or now belongs to another shard.
 fn is_kept(stored: Option<&VaultRow>, row: &VaultRow, kind: Kind) -> bool {
     stored.is_some_and(|stored| {
         let is_same_owner = stored.owner == row.owner;
         match stored.owner_epoch.cmp(&row.owner_epoch) {
-            // A damaged state is replaced by an older one of the same owner, whose log then follows.
+            // A corrupt state may be replaced by an older one of the same owner, whose log is then replayed.
             std::cmp::Ordering::Greater => !is_same_owner || kind == Kind::Newer,
             std::cmp::Ordering::Equal => {
                 let is_new = kind == Kind::Newer && stored.applied_index >= row.applied_index;
@@ -503,8 +502,8 @@ fn visit_file(
     }
 }
 
-/// Finishes every installation that a crash or a stop interrupted, before anything runs; returns the shards. One that
-/// cannot be finished stays marked.
+/// Finishes every installation that a crash or shutdown interrupted, and returns their shards. Runs before any replica
+/// starts. An installation that fails keeps its marker.
 pub(crate) fn finish_marked(store: &Store) -> Result<Vec<ShardId>, StoreError> {
     let mut shards = Vec::new();
     for (shard, marker) in markers(store)? {
@@ -516,11 +515,11 @@ pub(crate) fn finish_marked(store: &Store) -> Result<Vec<ShardId>, StoreError> {
                 let ms = begin.elapsed().as_millis();
                 info!(
                     shard = shard.0,
-                    index, ms, "snapshot installed that an earlier start began with"
+                    index, ms, "installed snapshot after a restart"
                 );
                 shards.push(shard);
             }
-            Err(error) => error!(shard = shard.0, %error, "a snapshot cannot be installed"),
+            Err(error) => error!(shard = shard.0, %error, "failed to install snapshot"),
         }
     }
     Ok(shards)
@@ -550,13 +549,13 @@ fn markers(store: &Store) -> Result<Vec<MarkedShard>, StoreError> {
 fn finish_one(store: &Store, shard: ShardId, marker: Marker) -> Result<u64, SnapshotError> {
     let damaged = |detail: String| SnapshotError::Manifest { shard, detail };
     let directory = incoming_directory(store.directory(), marker.id);
-    let bytes = read_manifest(&directory)?.ok_or_else(|| damaged("it is missing".to_owned()))?;
+    let bytes = read_manifest(&directory)?.ok_or_else(|| damaged("the file is missing".to_owned()))?;
     if hash::plain(&bytes) != marker.manifest {
-        return Err(damaged("it is not the one that the marker names".to_owned()));
+        return Err(damaged("its digest does not match the install marker".to_owned()));
     }
     let manifest = SnapshotManifest::decode(&bytes).map_err(|error| damaged(error.to_string()))?;
     if manifest.shard != shard {
-        return Err(damaged(format!("it is of shard {}", manifest.shard)));
+        return Err(damaged(format!("it belongs to shard {}", manifest.shard)));
     }
     run(Install::new(store, &manifest, marker, None)?, &AtomicBool::new(false))?;
     // Remaining files are removed when the shard receives its next snapshot.

@@ -1,8 +1,7 @@
-//! Snapshots of shards on disk: created here as files, received from other nodes, verified, installed.
+//! Raft snapshots on disk: creation, reception, verification and installation.
 //!
-//! Owns the directory `snapshots` in the data directory, and the rule that no snapshot is installed before it is
-//! completely verified. Must never decide when a snapshot is needed, nor transfer bytes between nodes: the core and the
-//! node do.
+//! Snapshots are stored under `snapshots` in the data directory. None is installed before it is fully verified. The
+//! core decides when a snapshot is needed, and the node transfers the bytes.
 
 mod bad_blocks;
 mod create;

@@ -1,6 +1,4 @@
-//! Which shards a store has, and which vaults they own according to their tables.
-//!
-//! Owns reading the tables. Must never look at the vaults' own rows.
+//! Lists a store's shards, and the vaults in each shard's owned table. Does not read the vaults' own rows.
 
 use ledger_proof::encoding::DecodeError;
 use ledger_shard_core::rows::{
@@ -45,7 +43,7 @@ pub(crate) fn shards_with_log(store: &Store) -> Result<Vec<ShardId>, StoreError>
     Ok(shards)
 }
 
-/// Shards that have rows here.
+/// The shards that have rows in the store.
 #[derive(Default)]
 pub(crate) struct StoredShards {
     /// Shards with a state, whether it can be read or not.
@@ -55,7 +53,8 @@ pub(crate) struct StoredShards {
 }
 
 impl StoredShards {
-    /// Finds the shards by either of the two families in which each has rows. Errors if neither can be scanned completely.
+    /// Finds the shards through either of the two column families in which each has rows. Returns an error if neither
+    /// can be scanned completely.
     pub(crate) fn find(store: &Store) -> Result<StoredShards, StoreError> {
         match (shards_with_state(store), shards_with_log(store)) {
             (Ok(with_state), with_log) => {
@@ -64,7 +63,7 @@ impl StoredShards {
                 Ok(StoredShards { with_state, orphans })
             }
             (Err(error), with_log) => {
-                warn!(%error, "the shards here are found by their logs");
+                warn!(%error, "failed to scan shard rows; listing shards from their Raft logs");
                 let view = StoreView::live(store);
                 let is_there = |shard: &ShardId| {
                     !matches!(view.get(Family::Vaults, &shard_row_key(*shard)), Ok(None))
@@ -86,7 +85,7 @@ pub(crate) fn owned_vaults(
     Ok(vaults.into_iter().map(|(vault, _)| vault).collect())
 }
 
-/// Every vault that the shard's table lists, with its line, in order.
+/// Every vault in the shard's owned table, with its entry, in order.
 pub(super) fn listed_vaults(
     view: &dyn StateView,
     shard: ShardId,
@@ -106,8 +105,8 @@ pub(super) fn listed_vaults(
     }
 }
 
-/// The other shard here whose table has the vault, and since which epoch; the latest if there are several. Tables that
-/// cannot be read are left out: their shards are damaged themselves.
+/// The other local shard whose table lists the vault, and its ownership epoch; the latest if there are several.
+/// Unreadable tables are skipped, since their shards are corrupt themselves.
 pub(super) fn owner_besides(
     store: &Store,
     shard: ShardId,

@@ -1,7 +1,7 @@
 //! The rows of a received snapshot, readable by key directly from their files.
 //!
-//! Owns the first verification of the files: digests, framing, ascending keys, counts; and a sparse index over them, so
-//! that memory stays far below the snapshot's size. Must never interpret a row.
+//! Opening verifies the files' digests, framing, key order and row counts, and builds a sparse index, so that memory
+//! use stays far below the snapshot's size. Rows are not interpreted here.
 
 use std::fs::File;
 use std::io;
@@ -28,12 +28,12 @@ pub(super) struct StagedRows {
     families: [FamilyRows; Family::ALL.len()],
 }
 
-/// The files of one family, in key order.
+/// The files of one column family, in key order.
 #[derive(Default)]
 struct FamilyRows {
     files: Vec<IndexedFile>,
     rows: u64,
-    /// The last block read: neighboring rows are read one after the other.
+    /// The last block read, cached because reads are mostly sequential.
     cached: Mutex<Option<Block>>,
 }
 
@@ -53,8 +53,8 @@ struct Block {
 }
 
 impl StagedRows {
-    /// Reads every file once from start to end. Errors if a file is missing, does not match its digest in the manifest,
-    /// or is not a sequence of records with ascending keys.
+    /// Reads every file once from start to end. Returns an error if a file is missing, does not match its digest in the
+    /// manifest, or is not a sequence of records with ascending keys.
     pub(super) fn open(
         directory: &Path,
         manifest: &SnapshotManifest,
@@ -79,7 +79,7 @@ impl StagedRows {
         Ok(rows)
     }
 
-    /// The number of rows of a family.
+    /// The number of rows in a column family.
     pub(super) fn count(&self, family: Family) -> u64 {
         self.families[family as usize].rows
     }
@@ -118,7 +118,7 @@ fn index_file(
                 last_key.extend_from_slice(key);
                 row += 1;
             }
-            // No file is created without a row, and a search could not skip it.
+            // Snapshots never contain empty files, and the index search could not skip one.
             Ok(None) if row == 0 => break Err(VerifyError::Framing { file, offset }),
             Ok(None) if row == line.rows => break Ok(()),
             Ok(None) => {
@@ -128,7 +128,7 @@ fn index_file(
             Err(KeyValueFault::Io(error)) => return Err(failed(error)),
         }
     };
-    // A corrupted file says nothing about the sender, whatever else is wrong with it.
+    // A digest mismatch takes precedence over other errors: a file corrupted in transit is not the sender's fault.
     let digest = match &framing {
         Ok(()) => finish_key_values(reader),
         Err(_) => match hash_prefix(path, line.bytes) {
@@ -215,7 +215,7 @@ impl<'a> Cursor<'a> {
                     self.block.insert(next)
                 }
             };
-            let what = "a file of a snapshot changed while it was read";
+            let what = "a snapshot file changed while it was being read";
             let place = key_value_at(&block.bytes, self.at).ok_or(ReadFault::Corrupt { what })?;
             let key = &block.bytes[place.key_at..place.value_at];
             if key >= self.to.as_slice() {

@@ -1,7 +1,7 @@
-//! Receiving one snapshot: bytes in order, each at its offset, and the verification at the end.
+//! Staging of an incoming snapshot: chunks are written in order, and the whole snapshot is verified at the end.
 //!
-//! Owns the received files. Must never trust files from before a restart: digests are compared over every byte before
-//! anything is used.
+//! A transfer can resume after a restart. Existing files are not trusted: every byte is checked against a digest before
+//! use.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -40,7 +40,7 @@ pub struct Staging {
 struct OpenFile {
     number: u32,
     file: File,
-    /// Over all its bytes so far.
+    /// Hash of the bytes written so far.
     hasher: Sha256,
 }
 
@@ -51,9 +51,9 @@ impl std::fmt::Debug for Staging {
 }
 
 impl SnapshotStore {
-    /// Starts to receive a snapshot, or continues one after a broken connection or a restart. Any other snapshot
-    /// received for the shard is removed, and its receiver can no longer write. Errors if the snapshot is of another
-    /// cluster, while the shard installs one, or if the disk fails.
+    /// Starts to receive a snapshot, or resumes after a broken connection or a restart. Removes any other incoming
+    /// snapshot of the shard and fences off its receiver. Returns an error if the snapshot belongs to another cluster,
+    /// if the shard is installing one, or on an I/O failure.
     pub fn receive(
         self: &Arc<Self>,
         manifest: &SnapshotManifest,
@@ -108,16 +108,16 @@ impl Staging {
         self.present.iter().sum()
     }
 
-    /// The next file and offset to write; `None` when every byte is here.
+    /// The next file and offset to write; `None` when the snapshot is complete.
     pub fn next(&self) -> Option<(u32, u64)> {
         let mut lines = (0..).zip(self.manifest.files.iter().zip(&self.present));
         let missing = lines.find(|(_, (line, present))| **present < line.bytes)?;
         Some((missing.0, *missing.1.1))
     }
 
-    /// Appends bytes at exactly the position that [`Staging::next`] returns. Errors on another position, on bytes that
-    /// do not match their digest (SHA-256) or exceed the file's length, if another receiver of the shard took over, and
-    /// if the file is now complete but does not match the manifest: then it is emptied and comes next again.
+    /// Appends a chunk at exactly the position that [`Staging::next`] returns. Returns an error for any other position,
+    /// if the chunk does not match its digest (SHA-256) or exceeds the file's length, or if another receiver has taken
+    /// over. If the file is now complete but does not match the manifest, it is truncated and must be sent again.
     pub fn write(
         &mut self,
         file: u32,
@@ -157,9 +157,9 @@ impl Staging {
         Ok(())
     }
 
-    /// Makes everything durable and verifies the snapshot completely: digests, rows, chains, roots. Blocking and
-    /// CPU-intensive: takes about as long as reading and hashing everything twice. After an error about a file's
-    /// digest, that file was emptied; after any other error the whole snapshot is useless.
+    /// Syncs the files and fully verifies the snapshot: digests, rows, chains and roots. Blocking and CPU-intensive:
+    /// takes about as long as reading and hashing everything twice. After a file digest error, only that file must be
+    /// fetched again; after any other error, the whole snapshot is unusable.
     pub fn finish(mut self) -> Result<(), SnapshotError> {
         let begin = std::time::Instant::now();
         let (shard, index) = (self.manifest.shard, self.manifest.row.applied_index);
@@ -174,12 +174,12 @@ impl Staging {
         match checked.expect("verifying does not panic") {
             Ok(()) => {
                 let ms = begin.elapsed().as_millis();
-                tracing::debug!(shard = shard.0, index, ms, "snapshot verified");
+                tracing::debug!(shard = shard.0, index, ms, "verified snapshot");
                 Ok(())
             }
             Err(error) => {
                 self.store.metrics.snapshots_refused.fetch_add(1, Ordering::Relaxed);
-                warn!(shard = shard.0, index, %error, "snapshot refused");
+                warn!(shard = shard.0, index, %error, "rejected snapshot");
                 Err(error)
             }
         }
@@ -203,7 +203,7 @@ impl Staging {
         Ok(())
     }
 
-    /// The shard's line among the snapshots that are received. Errors if another receiver took over.
+    /// The shard's entry in the table of incoming snapshots. Returns an error if another receiver has taken over.
     fn incoming(&self) -> Result<MappedMutexGuard<'_, IncomingSnapshot>, SnapshotError> {
         let shard = self.manifest.shard;
         let line = MutexGuard::try_map(self.store.tables.lock(), |tables| {
@@ -238,7 +238,7 @@ impl Staging {
                 let file = OpenOptions::new().create(true).append(true).open(&path);
                 let file = file.map_err(failed)?;
                 file.set_len(offset).map_err(failed)?;
-                // Bytes from before a restart are hashed here; whether they are right is checked at the file's end.
+                // Rehash the bytes from before a restart; they are verified when the file is complete.
                 let hasher = hash_prefix(&path, offset).map_err(failed)?;
                 other.insert(OpenFile { number, file, hasher })
             }

@@ -1,7 +1,6 @@
-//! Which snapshots are on disk: those created here for others, and one per shard that is being received.
+//! Registry of the snapshots on disk: outgoing ones, and at most one incoming snapshot per shard.
 //!
-//! Owns the directories' content. Must never serve a byte of a snapshot that was released, nor let two receivers of one
-//! shard's snapshots write.
+//! A released snapshot is never served, and only the latest receiver of a shard's snapshot may write.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -28,7 +27,7 @@ use crate::metrics::Metrics;
 use crate::reads::StoreView;
 use crate::store::Store;
 
-/// Most bytes that [`SnapshotStore::read_chunk`] returns.
+/// Maximum number of bytes that [`SnapshotStore::read_chunk`] returns.
 const CHUNK_BYTES_MAX: usize = 4 << 20;
 
 /// The snapshots in a data directory. Usable from any thread, though calls access the disk.
@@ -47,7 +46,7 @@ pub(super) struct Tables {
     pub(super) receivers: u64,
 }
 
-/// A snapshot that was created here.
+/// A snapshot created on this node.
 struct OutgoingSnapshot {
     shard: ShardId,
     file_bytes: Vec<u64>,
@@ -58,7 +57,7 @@ pub(super) struct IncomingSnapshot {
     pub(super) id: SnapshotId,
     /// Number of the latest receiver; only that one may write.
     pub(super) receiver: u64,
-    /// It was completely verified since the process started.
+    /// True if the snapshot was fully verified since the process started.
     pub(super) is_verified: bool,
     pub(super) is_installing: bool,
 }
@@ -76,8 +75,8 @@ impl std::fmt::Debug for SnapshotStore {
 }
 
 impl SnapshotStore {
-    /// Opens the snapshots of a data directory. Those created here before are removed, because no receiver uses ids
-    /// from before the restart; those being received can be continued.
+    /// Opens the snapshots of a data directory. Outgoing snapshots are removed, because no receiver uses IDs from
+    /// before the restart; incoming ones can be resumed.
     pub(crate) fn open(
         data: &Path,
         cluster: ClusterId,
@@ -89,9 +88,9 @@ impl SnapshotStore {
         Ok(Arc::new(SnapshotStore { data, cluster, metrics, rooms, tables }))
     }
 
-    /// Removes received snapshots that are not newer than the shard's state: a process that ends between the last step
-    /// of an installation and the removal of its files leaves them. Called before anything is received. Errors if files
-    /// cannot be removed.
+    /// Removes received snapshots that are not newer than the shard's state. They remain if the process exits between
+    /// the last step of an installation and the removal of its files. Called before anything is received. Returns an
+    /// error if files cannot be removed.
     pub(crate) fn remove_outdated(&self, store: &Store) -> Result<(), SnapshotError> {
         let view = StoreView::live(store);
         let mut tables = self.tables.lock();
@@ -113,8 +112,9 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Reads up to `max_bytes` (at most 4 MiB) of a file of a snapshot that was created here; nothing at its end.
-    /// Errors if there is no such snapshot or file, if `offset` is after the file's end, or if the file cannot be read.
+    /// Reads up to `max_bytes` (at most 4 MiB) from a file of an outgoing snapshot; empty at the end of the file.
+    /// Returns an error if there is no such snapshot or file, if `offset` is beyond the file's end, or if the read
+    /// fails.
     pub fn read_chunk(
         &self,
         id: SnapshotId,
@@ -145,7 +145,7 @@ impl SnapshotStore {
         Ok(chunk)
     }
 
-    /// The shard of a snapshot that was created here and is still kept.
+    /// The shard of an outgoing snapshot that has not been released.
     pub fn outgoing(&self, id: SnapshotId) -> Option<ShardId> {
         self.tables.lock().outgoing.get(&id).map(|one| one.shard)
     }
@@ -180,14 +180,14 @@ impl SnapshotStore {
         self.tables.lock().outgoing.insert(manifest.id, outgoing);
     }
 
-    /// Stops serving a snapshot that was created here; the caller removes the returned directory.
+    /// Stops serving an outgoing snapshot; the caller removes the returned directory.
     pub(super) fn release(&self, id: SnapshotId) -> Option<PathBuf> {
         let outgoing = self.tables.lock().outgoing.remove(&id);
         outgoing.map(|_| self.outgoing_directory(id))
     }
 
-    /// Drops a received snapshot; the caller removes the returned directory. One that the shard no longer receives, or
-    /// that it is installing, stays as it is.
+    /// Drops an incoming snapshot; the caller removes the returned directory. Does nothing if the snapshot was
+    /// superseded or is being installed.
     pub(super) fn discard(&self, shard: ShardId, id: SnapshotId) -> Option<PathBuf> {
         let mut tables = self.tables.lock();
         let is_it = |one: &&IncomingSnapshot| one.id == id && !one.is_installing;
@@ -196,7 +196,7 @@ impl SnapshotStore {
         Some(self.incoming_directory(id))
     }
 
-    /// Drops every snapshot of a shard whose replica here has ended; the caller removes the returned directories.
+    /// Drops every snapshot of a shard whose local replica has stopped; the caller removes the returned directories.
     pub(super) fn forget(&self, shard: ShardId) -> Vec<PathBuf> {
         let mut tables = self.tables.lock();
         let outgoing = tables.outgoing.extract_if(|_, one| one.shard == shard);
@@ -206,7 +206,7 @@ impl SnapshotStore {
         paths
     }
 
-    /// Locks this snapshot against replacement and writes. Errors if it was not verified.
+    /// Locks this snapshot against replacement and writes. Returns an error if it was not verified.
     pub(super) fn begin_install(&self, manifest: &SnapshotManifest) -> Result<(), SnapshotError> {
         let mut tables = self.tables.lock();
         let incoming = tables.incoming.get_mut(&manifest.shard);
@@ -219,7 +219,7 @@ impl SnapshotStore {
         }
     }
 
-    /// A snapshot is installed; the caller removes the returned directory.
+    /// Records that a snapshot is installed; the caller removes the returned directory.
     pub(super) fn end_install(&self, shard: ShardId, id: SnapshotId) -> PathBuf {
         self.tables.lock().incoming.remove(&shard);
         self.incoming_directory(id)
@@ -234,7 +234,7 @@ impl SnapshotStore {
     }
 }
 
-/// Removes what was received for a shard, before anything runs.
+/// Removes a shard's incoming snapshot during startup.
 pub(crate) fn remove_received(data: &Path, shard: ShardId) -> Result<(), SnapshotError> {
     match find_incoming(data)?.get(&shard) {
         Some(incoming) => remove_directory(&incoming_directory(data, incoming.id)),

@@ -1,4 +1,4 @@
-//! Snapshots between real databases: a shard with several vaults on one side, an empty replica on the other.
+//! Snapshot tests between real databases: a source shard with several vaults, and an empty replica.
 
 mod crash;
 mod damage;
@@ -95,7 +95,7 @@ impl Node {
         node
     }
 
-    /// A replica that founded its shards.
+    /// A node that is an initial member of its shards.
     fn founder(here: Replica) -> Node {
         Node::with([SHARD, OTHER].map(|shard| new_shard(shard, here)))
     }
@@ -146,7 +146,7 @@ impl Node {
     }
 }
 
-/// Every row of a family.
+/// Every row of a column family.
 fn rows_of(store: &Store, family: Family) -> Rows {
     let mut rows = Rows::new();
     scan(store, family, &b""[..]..&[0xff; 64][..], &mut |key, value| {
@@ -198,7 +198,7 @@ fn entries() -> Vec<LogEntry> {
     entries
 }
 
-/// A founding node that applied all of [`entries`].
+/// An initial member that has applied all of [`entries`].
 fn source() -> Node {
     let node = Node::founder(SENDER);
     for one in entries() {

@@ -1,8 +1,8 @@
 //! Verification of a received snapshot before anything in it is used.
 //!
-//! Owns the rules between the shard's row, its table of vaults and the vaults' rows; what a vault consists of is checked
-//! by [`integrity`]. The sender is not trusted: everything that can be recomputed is. Must never use memory in proportion
-//! to the snapshot beyond its sparse index.
+//! The sender is not trusted, so everything that can be recomputed is. This module checks that the shard's row, its
+//! owned table and the vaults' rows agree; [`integrity`] checks the content of each vault. Only the sparse index grows
+//! with the snapshot's size.
 
 use std::path::Path;
 
@@ -47,7 +47,7 @@ pub(super) fn verify(directory: &Path, manifest: &SnapshotManifest) -> Result<()
 struct Check<'a> {
     rows: &'a StagedRows,
     manifest: &'a SnapshotManifest,
-    /// Rows of each family that belong to a vault of the shard.
+    /// Rows in each column family that belong to a vault of the shard.
     counted: RowCounts,
 }
 
@@ -76,7 +76,7 @@ impl Check<'_> {
             })?;
             let wrong = |what| VerifyError::Ownership { vault, what };
             if vault.to_bytes() == NO_VAULT {
-                return Err(wrong("no vault has this name").into());
+                return Err(wrong("invalid vault ID").into());
             }
             let is_released = line.state == OwnedState::Released;
             match &next {
@@ -84,7 +84,7 @@ impl Check<'_> {
                 Some((of, row)) if *of == vault => self.line(vault, line, row)?,
                 // Another shard has adopted it.
                 _ if is_released => continue,
-                _ => return Err(wrong("it has no row").into()),
+                _ => return Err(wrong("the vault row is missing").into()),
             }
             counted += 1;
             next = next_vault(&mut vaults)?;
@@ -98,14 +98,14 @@ impl Check<'_> {
         }
     }
 
-    /// Checks a vault's row against the line of the owned table.
+    /// Checks a vault's row against its entry in the owned table.
     fn line(&self, vault: VaultRef, line: OwnedRow, row: &VaultRow) -> Result<(), VerifyError> {
         let wrong = |what| Err(VerifyError::Ownership { vault, what });
         if row.owner != self.manifest.shard || row.owned_row() != line {
-            return wrong("its row names another owner or epoch");
+            return wrong("the vault row has a different owner or epoch");
         }
         if row.applied_index > self.manifest.row.applied_index {
-            return wrong("it is ahead of its shard");
+            return wrong("its applied index is ahead of the shard's");
         }
         Ok(())
     }
@@ -160,7 +160,7 @@ pub(super) fn next_vault(
     rows: &mut Cursor<'_>,
 ) -> Result<Option<(VaultRef, VaultRow)>, SnapshotError> {
     let Some((key, value)) = rows.next()? else { return Ok(None) };
-    let what = "a vault row has another key than vault rows have";
+    let what = "malformed key of a vault row";
     let vault = split_vault_row_key(key).ok_or(ReadFault::Corrupt { what })?;
     let row = VaultRow::decode(value).map_err(row_error(vault))?;
     Ok(Some((vault, row)))

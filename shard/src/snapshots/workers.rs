@@ -1,7 +1,7 @@
-//! The threads that create, install and remove snapshots, so that the driver never waits for one, and the scrub thread.
+//! Background workers that create, install and remove snapshots, so that the driver never waits for one. Also runs the
+//! scrub thread.
 //!
-//! Owns their queue and how the end of each job is reported. Must never acknowledge an installation before it is
-//! durable.
+//! Results are reported to the driver as events. An installation is acknowledged only after it is durable.
 
 use std::collections::VecDeque;
 use std::io;
@@ -37,7 +37,7 @@ use crate::threads::{spawn, stand_back};
 
 const CREATIONS_MAX: usize = 2;
 
-/// The parts that the threads use.
+/// The dependencies of the worker threads.
 pub(crate) struct WorkerParts {
     pub(crate) node: NodeId,
     pub(crate) store: Arc<Store>,
@@ -50,12 +50,12 @@ pub(crate) struct WorkerParts {
     pub(crate) fatal: Fatal,
 }
 
-/// Jobs that wait for a thread. Bounded by the core: it requests at most one snapshot per member of a shard and one
-/// installation per shard at a time, and each stored snapshot and each ended replica is removed once.
+/// Queued jobs. Bounded by the core: it requests at most one snapshot per shard member and one installation per shard
+/// at a time, and each stored snapshot and each stopped replica is removed once.
 #[derive(Default)]
 struct Queue {
     creations: VecDeque<CreateSnapshot>,
-    /// Shards of which snapshots are being created.
+    /// Shards with a snapshot creation in progress.
     creating: Vec<ShardId>,
     exclusive: VecDeque<ExclusiveJob>,
     removals: VecDeque<PathBuf>,
@@ -73,7 +73,7 @@ impl Queue {
         self.creating.swap_remove(place.expect("it was being created"));
     }
 
-    /// Rows are deleted only when no snapshot reads them.
+    /// The next job that may start. Deletions wait while a snapshot of their shard is being created.
     fn next_disk_job(&mut self) -> Option<DiskJob> {
         let may_begin = |job: &ExclusiveJob| match job {
             ExclusiveJob::Install(_) | ExclusiveJob::Recover(_) => true,
@@ -99,7 +99,7 @@ impl Jobs {
         self.changed.notify_all();
     }
 
-    /// Waits for this time. True if the node is stopping.
+    /// Sleeps for the given time. Returns true if the node is shutting down.
     fn pause(&self, time: Duration) -> bool {
         let end = Instant::now() + time;
         let mut queue = self.queue.lock();
@@ -126,7 +126,7 @@ impl Jobs {
     }
 }
 
-/// Passes exclusive jobs from the stages before it to their thread.
+/// Passes exclusive jobs from the preceding stages to the worker thread.
 #[derive(Clone)]
 pub(crate) struct ExclusiveQueue(Arc<Jobs>);
 
@@ -142,8 +142,8 @@ impl ExclusiveQueue {
     }
 }
 
-/// The running threads. When dropped, they stop where they are: a snapshot in creation is dropped, an installation
-/// resumes at the next start.
+/// The running worker threads. Dropping them interrupts their work: a snapshot being created is abandoned, and an
+/// installation resumes at the next startup.
 pub(crate) struct Workers {
     jobs: Arc<Jobs>,
     snapshots: Arc<SnapshotStore>,
@@ -212,8 +212,8 @@ impl Workers {
         Ok(workers)
     }
 
-    /// Queues the creation of a snapshot; [`Input::SnapshotCreated`] answers. Replaces a queued one for the same
-    /// replica.
+    /// Queues the creation of a snapshot, replacing a queued one for the same replica. The result is reported as
+    /// [`Input::SnapshotCreated`].
     pub(crate) fn create(&self, wanted: CreateSnapshot) {
         self.jobs.push(|queue| {
             let is_same = |one: &CreateSnapshot| (one.shard, one.to) == (wanted.shard, wanted.to);
@@ -227,14 +227,14 @@ impl Workers {
         ExclusiveQueue(self.jobs.clone())
     }
 
-    /// Removes a snapshot that was created here.
+    /// Removes an outgoing snapshot.
     pub(crate) fn release(&self, id: SnapshotId) {
         if let Some(path) = self.snapshots.release(id) {
             self.jobs.push(|queue| queue.removals.push_back(path));
         }
     }
 
-    /// Removes a snapshot that was received.
+    /// Removes an incoming snapshot.
     pub(crate) fn discard(&self, shard: ShardId, id: SnapshotId) {
         if let Some(path) = self.snapshots.discard(shard, id) {
             self.jobs.push(|queue| queue.removals.push_back(path));
@@ -268,14 +268,14 @@ fn create(parts: &WorkerParts, wanted: &CreateSnapshot, stop: &AtomicBool) {
                 files = manifest.files.len(),
                 ms = begin.elapsed().as_millis(),
                 id = %manifest.id,
-                "snapshot cut"
+                "created snapshot"
             );
             Some(Box::new(manifest))
         }
         Err(SnapshotError::Stopped) => return,
         Err(error) => {
             parts.metrics.snapshots_failed.fetch_add(1, Ordering::Relaxed);
-            warn!(shard = shard.0, to = to.0, %error, "snapshot not cut");
+            warn!(shard = shard.0, to = to.0, %error, "could not cut snapshot");
             if error.is_damage() && !is_passing(&error.to_string()) {
                 // Another replica can create it, and repair this one.
                 parts.damages.unreadable(shard, &error.to_string());
@@ -299,7 +299,7 @@ fn install(parts: &WorkerParts, wanted: &InstallSnapshot, stop: &AtomicBool) {
         Err(SnapshotError::Stopped) => return,
         Err(error) => return not_installed(parts, wanted, &error),
     }
-    // Before the core is informed and passes entries to the state machine.
+    // Must happen before the core is notified and passes entries to the state machine.
     parts.damages.rebuilt(shard);
     let elapsed = begin.elapsed();
     parts.metrics.snapshots_installed.fetch_add(1, Ordering::Relaxed);
@@ -312,7 +312,7 @@ fn install(parts: &WorkerParts, wanted: &InstallSnapshot, stop: &AtomicBool) {
         files = manifest.files.len(),
         ms = elapsed.as_millis(),
         %id,
-        "snapshot installed"
+        "installed snapshot"
     );
     let path = parts.snapshots.end_install(shard, id);
     let done = match wanted.keeps_log {
@@ -323,8 +323,8 @@ fn install(parts: &WorkerParts, wanted: &InstallSnapshot, stop: &AtomicBool) {
     remove(&path);
 }
 
-/// Installs a snapshot. If this fails and no damage was known, tries once more: then the data here is treated as
-/// damaged, and all of it is replaced.
+/// Installs a snapshot. If this fails on a replica not known to be corrupt, treats the local data as corrupt and
+/// retries once, replacing all of it.
 fn try_install(
     parts: &WorkerParts,
     wanted: &InstallSnapshot,
@@ -336,7 +336,7 @@ fn try_install(
         let install = Install::new(&parts.store, &wanted.manifest, marker, applier)?;
         for &(vault, owner) in install.left_damaged() {
             if !parts.damages.holds(owner) {
-                parts.damages.replace(owner, &format!("vault {vault}: its row is damaged"));
+                parts.damages.replace(owner, &format!("vault {vault}: corrupt vault row"));
             }
         }
         run(install, stop)
@@ -344,19 +344,19 @@ fn try_install(
     let is_damaged = parts.damages.holds(shard);
     match install(is_damaged) {
         Err(error) if !is_damaged && !matches!(error, SnapshotError::Stopped) => {
-            warn!(shard = shard.0, %error, "a snapshot is installed once more, in place of everything");
+            warn!(shard = shard.0, %error, "failed to install snapshot; retrying with a full replacement");
             install(true)
         }
         outcome => outcome,
     }
 }
 
-/// The shard's rows are deleted and the new ones are incomplete. This affects only one shard, and the others continue:
-/// its replica stops applying, and requests another snapshot from its leader.
+/// Handles a failed installation: the old rows are deleted and the new ones incomplete. The replica stops applying and
+/// requests another snapshot from its leader. Other shards are unaffected.
 fn not_installed(parts: &WorkerParts, wanted: &InstallSnapshot, error: &SnapshotError) {
     let (shard, id) = (wanted.manifest.shard, wanted.manifest.id);
-    parts.damages.stopped(shard, &format!("snapshot {id} was not installed: {error}"));
-    // First, because the same snapshot may be offered again.
+    parts.damages.stopped(shard, &format!("failed to install snapshot {id}: {error}"));
+    // Must come first, because the same snapshot may be offered again.
     remove(&parts.snapshots.end_install(shard, id));
     let failed = match wanted.keeps_log {
         true => Input::Repaired { shard, is_done: false },
@@ -365,7 +365,7 @@ fn not_installed(parts: &WorkerParts, wanted: &InstallSnapshot, error: &Snapshot
     let _ = parts.events.send(Event::Control(failed));
 }
 
-/// Deletes everything of a replica that was removed from its shard.
+/// Deletes all data of a replica that was removed from its shard.
 fn destroy(parts: &WorkerParts, ended: StoppedReplica, stop: &AtomicBool) {
     let begin = Instant::now();
     let destruction = Destruction { store: &parts.store, ended, applier: Some(&*parts.applier) };
@@ -379,35 +379,35 @@ fn destroy(parts: &WorkerParts, ended: StoppedReplica, stop: &AtomicBool) {
         Ok(Some(vaults)) => {
             parts.metrics.replicas_destroyed.fetch_add(1, Ordering::Relaxed);
             let ms = begin.elapsed().as_millis();
-            info!(shard, replica_id, vaults, ms, "a removed replica is destroyed");
+            info!(shard, replica_id, vaults, ms, "deleted removed replica");
         }
         Ok(None) => {}
         Err(error) => parts.fatal.end(&error.to_string()),
     }
 }
 
-/// Lets a replica go on alone, and has it started again in any case.
+/// Runs quorum recovery for a replica, and has the driver restart it whatever the outcome.
 fn recover(parts: &WorkerParts, recovery: QuorumRecovery) {
     let WorkerParts { store, applier, node, .. } = parts;
     let (shard, replica) = (recovery.shard, LoneReplica { store, node: *node, applier, recovery });
     match replica.run() {
         Ok(true) => {
             parts.snapshots.forget(shard).iter().for_each(|path| remove(path));
-            // Nobody is left who could repair it. It goes on without what is damaged, which the next read finds again.
+            // No peer is left to repair it. It continues without the corrupt data, which the next read detects again.
             parts.damages.forget(shard);
-            warn!(shard = shard.0, "its majority is lost; the replica here goes on alone");
+            warn!(shard = shard.0, "shard lost its quorum; continuing with the local replica as sole voter");
         }
         Ok(false) => {}
         Err(RecoveryError::Store(error)) => parts.fatal.end(&error.to_string()),
-        Err(error) => warn!(shard = shard.0, %error, "the replica here cannot go on alone"),
+        Err(error) => warn!(shard = shard.0, %error, "quorum recovery failed"),
     }
     // A closed channel means that the driver has stopped on purpose.
     let _ = parts.events.send(Event::Recovered(shard));
 }
 
-/// A directory that cannot be removed takes space but does no other harm.
+/// Removes a snapshot directory. A failure only wastes disk space.
 fn remove(path: &std::path::Path) {
     if let Err(error) = remove_directory(path) {
-        warn!(%error, "a snapshot's files stay");
+        warn!(%error, "failed to delete snapshot files");
     }
 }

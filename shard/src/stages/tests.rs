@@ -1,4 +1,4 @@
-//! Log batches written to a real database and read back; answers to callers.
+//! Tests for the log stage on a real database, and for matching replies to callers.
 
 use std::sync::mpsc;
 
@@ -42,7 +42,7 @@ fn round(persist: Vec<Persist>) -> LogBatch {
 }
 
 #[test]
-fn the_disk_is_measured_once_in_ten_milliseconds() {
+fn disk_latency_is_sampled_every_ten_milliseconds() {
     let (bench, begin) = (bench(), Instant::now());
     let is_measured = |ms| bench.sink.is_measured(begin + Duration::from_millis(ms));
     let measured = [0, 1, 9, 10, 11, 19, 25].map(is_measured);
@@ -50,7 +50,7 @@ fn the_disk_is_measured_once_in_ten_milliseconds() {
 }
 
 #[test]
-fn syncs_are_counted_by_shards_and_without_waits_for_a_processor() {
+fn sync_metrics_bucket_by_shards_and_exclude_cpu_wait() {
     assert_eq!([0, 1, 2, 3, 4, 7, 8].map(sync_bucket), [0, 0, 1, 1, 2, 2, 3]);
     assert_eq!(sync_bucket(1 << 20), SYNC_BUCKETS - 1);
     let metrics = Metrics::default();
@@ -63,7 +63,7 @@ fn syncs_are_counted_by_shards_and_without_waits_for_a_processor() {
 }
 
 #[test]
-fn one_sync_serves_every_shard_of_every_waiting_round() {
+fn sync_is_shared_by_all_queued_batches() {
     let bench = bench();
     let called = Arc::new(AtomicUsize::new(0));
     let seen = called.clone();
@@ -94,7 +94,7 @@ fn one_sync_serves_every_shard_of_every_waiting_round() {
 }
 
 #[test]
-fn a_commit_index_alone_is_written_without_a_sync() {
+fn commit_index_alone_is_written_without_sync() {
     let bench = bench();
     let mut commit = persist(1, 1, Vec::new());
     commit.must_sync = false;
@@ -108,7 +108,7 @@ fn a_commit_index_alone_is_written_without_a_sync() {
 }
 
 #[test]
-fn a_later_term_does_not_hide_that_a_log_began_anew() {
+fn promise_keeps_lost_term_when_term_advances() {
     let (bench, shard) = (bench(), ShardId(1));
     bench.sink.persist(&mut vec![round(vec![persist(1, 1, Vec::new())])], &mut Vec::new());
     let promise = || {
@@ -116,7 +116,7 @@ fn a_later_term_does_not_hide_that_a_log_began_anew() {
         (term, lost_term)
     };
     assert_eq!(promise(), (6, 0));
-    // The replica was opened again, and its log could not be read.
+    // Simulates reopening the replica with an unreadable log.
     let (family, key) = (Family::Meta, promise_key(shard));
     let value = Some(PromiseRow { term: 7, lost_term: 6 }.encode());
     bench.store.write(&[RowWrite { family, key, value }]).unwrap();
@@ -127,7 +127,7 @@ fn a_later_term_does_not_hide_that_a_log_began_anew() {
 }
 
 #[test]
-fn an_overwritten_suffix_is_gone_with_the_batch_that_overwrites_it() {
+fn overwritten_suffix_is_deleted_in_the_same_batch() {
     let bench = bench();
     let old = (6..=12).map(|index| entry(index, 6, 3)).collect();
     bench.sink.persist(&mut vec![round(vec![persist(1, 1, old)])], &mut Vec::new());
@@ -141,7 +141,7 @@ fn an_overwritten_suffix_is_gone_with_the_batch_that_overwrites_it() {
 }
 
 #[test]
-fn a_truncated_log_begins_where_it_says_after_a_restart_too() {
+fn truncation_survives_restart() {
     let Bench { _directory: directory, store, metrics, sink } = bench();
     let (shard, node) = (ShardId(1), ledger_types::NodeId(1));
     let here = Replica { replica_id: ReplicaId(1), node };
@@ -190,7 +190,7 @@ fn a_truncated_log_begins_where_it_says_after_a_restart_too() {
 }
 
 #[test]
-fn damaged_bounds_of_a_log_without_entries_are_written_again() {
+fn truncation_rewrites_corrupt_bounds_of_empty_log() {
     let bench = bench();
     let (shard, replica_id) = (ShardId(1), ReplicaId(1));
     let keys = [raft_hard_state_key(shard), raft_local_key(shard)];
@@ -212,7 +212,7 @@ fn damaged_bounds_of_a_log_without_entries_are_written_again() {
 }
 
 #[test]
-fn a_fetch_is_bounded_and_never_skips() {
+fn fetch_is_bounded_and_stops_at_gaps() {
     let bench = bench();
     let entries = [6, 7, 8, 10].map(|index| entry(index, 6, 100)).to_vec();
     bench.sink.persist(&mut vec![round(vec![persist(1, 1, entries)])], &mut Vec::new());
@@ -234,7 +234,7 @@ fn a_fetch_is_bounded_and_never_skips() {
 }
 
 #[test]
-fn each_caller_gets_the_answer_to_its_own_command() {
+fn replies_are_matched_to_their_callers() {
     let (sender, receiver) = mpsc::channel();
     let gauge = Gauge::new(1000);
     let caller = |shard, index, position| {
@@ -274,7 +274,7 @@ fn each_caller_gets_the_answer_to_its_own_command() {
 }
 
 #[test]
-fn every_job_runs_once_and_several_threads_share_them() {
+fn apply_threads_run_each_job_once() {
     for threads in [0, 1, 2, 5] {
         let (done, ran_on) = (Mutex::new(Vec::new()), Mutex::new(BTreeSet::new()));
         let barrier = std::sync::Barrier::new(threads.max(1));

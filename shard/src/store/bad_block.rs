@@ -1,28 +1,28 @@
-//! A corrupted block of a table file, and an empty one that replaces it.
+//! Overwrites a corrupt data block of an SST file with a valid empty block.
 //!
-//! Owns the format of an empty block. Must never check whether a block's rows are still needed: emptying one makes any
-//! older rows with the same keys in other files visible again.
+//! RocksDB cannot skip a block: every compaction that reads a corrupt one fails, and so does a reader that only seeks
+//! to the end of a range. The caller must ensure that the block's rows are no longer needed, because emptying it
+//! exposes older rows with the same keys in other files.
 //!
-//! A compaction that reads a damaged block fails, again and again, and so does a reader that only seeks to the end of a
-//! range. RocksDB cannot skip a block. An empty one consists of one restart point, a hash index that fills the rest and
-//! contains no key, and the footer that describes them (`table/block_based/data_block_footer.cc` and
-//! `data_block_hash_index.h` in RocksDB 11). Its checksum is the one that RocksDB then reports as expected.
+//! An empty block consists of one restart point, a hash index that fills the rest and contains no key, and the footer
+//! that describes them (`table/block_based/data_block_footer.cc` and `data_block_hash_index.h` in RocksDB 11). Its
+//! checksum is the one that RocksDB then reports as expected.
 
 use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-/// Most buckets of a hash index.
+/// Maximum number of buckets in a hash index.
 const BUCKETS_MAX: usize = u16::MAX as usize;
 /// A bucket that refers the reader to the restart points, none of which has a row.
 const BUCKET: u8 = 254;
 /// Marks a footer of a block with a hash index.
 const HASH_INDEX: u32 = 1 << 31;
-/// RocksDB's number for XXH3, which every file here uses.
+/// RocksDB's checksum type for XXH3, which all our files use.
 const CHECKSUM_TYPE: &str = "type = 4";
 
-/// The position of a damaged block.
+/// The file and offset of a corrupt block.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Place {
     file: PathBuf,
@@ -57,8 +57,8 @@ impl BadBlock {
         })
     }
 
-    /// Overwrites this block with an empty one, durably. `read` reads the block again and returns RocksDB's error.
-    /// False if that is not the expected one; then the block is as unreadable as before.
+    /// Durably overwrites this block with an empty one. `read` reads the block again and returns RocksDB's error.
+    /// Returns false if that error is not the expected one; the block then remains unreadable.
     pub(crate) fn make_empty(&self, read: impl Fn() -> Option<BadBlock>) -> io::Result<bool> {
         let Some(mut block) = empty_block(self.bytes) else { return Ok(false) };
         let file = OpenOptions::new().write(true).open(&self.place.file)?;
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_block_is_found_in_the_engines_words() {
+    fn bad_block_is_parsed_from_rocksdb_error() {
         let text = "the database failed to scan: Corruption: block checksum mismatch: \
                     stored(context removed) = 17, computed = 4000000000, type = 4  in \
                     /data/my offset 1/db/000012.sst offset 8203 size 8190, block_type = Data";
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_block_has_any_length() {
+    fn empty_block_has_requested_size() {
         assert_eq!(empty_block(10), None);
         for bytes in [11, 12, 8190, 65_540, 65_545, 65_546, 65_547, 1 << 20] {
             assert_eq!(empty_block(bytes).unwrap().len(), bytes);

@@ -1,6 +1,4 @@
-//! The free space of a disk, and the reserve that lets a node start on a full one.
-//!
-//! Owns the reserve file. Must never remove anything else.
+//! Free disk space, and the reserve: preallocated ballast files that are deleted to let a node start on a full disk.
 
 use std::fs::File;
 use std::io;
@@ -8,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::FallocateFlags;
 
-/// Part of the reserve for a node that runs, in the data directory.
+/// File in the data directory with the half of the reserve that a running node may release.
 const RESERVE_FILE: &str = "reserve";
-/// Part of the reserve for the next start.
+/// File with the half of the reserve that is kept for the next startup.
 const START_RESERVE_FILE: &str = "reserve-start";
 /// Divisor of the disk's size for the default size of the reserve, up to [`RESERVE_BYTES_MAX`].
 const RESERVE_PART: u64 = 64;
@@ -39,7 +37,7 @@ impl DiskSpace {
 }
 
 /// Disk space that is released when the disk is full, so that the node can keep running and can restart. A running node
-/// releases one half only: other programs may use up what it releases, and the next start needs some space as well.
+/// releases only half: other processes may consume that space, and the next startup needs some as well.
 #[derive(Debug)]
 pub struct Reserve {
     running: PathBuf,
@@ -48,7 +46,7 @@ pub struct Reserve {
 }
 
 impl Reserve {
-    /// The reserve of a data directory, of `bytes` or of a 64th of the disk. Nothing is written yet.
+    /// The reserve of a data directory: `bytes`, or by default 1/64 of the disk. Does not allocate it yet.
     pub(super) fn new(directory: &Path, bytes: Option<u64>, disk_bytes: u64) -> Reserve {
         let default_bytes = (disk_bytes / RESERVE_PART).min(RESERVE_BYTES_MAX);
         Reserve {
@@ -58,12 +56,12 @@ impl Reserve {
         }
     }
 
-    /// Its size while both halves are allocated.
+    /// Size of both halves together, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// True while a running node can release something.
+    /// True while the running node's half is allocated.
     pub fn is_held(&self) -> bool {
         self.running.exists()
     }
@@ -73,7 +71,7 @@ impl Reserve {
         self.running.exists() && self.starting.exists()
     }
 
-    /// Allocates what is missing. Errors if there is not enough space.
+    /// Allocates the missing halves. Returns an error if there is not enough space.
     pub fn take(&self) -> io::Result<()> {
         allocate(&self.starting, self.bytes / 2)?;
         allocate(&self.running, self.bytes / 2)
@@ -121,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reserve_takes_room_and_gives_it_back() {
+    fn reserve_allocates_and_releases_space() {
         let folder = tempfile::tempdir().unwrap();
         let reserve = Reserve::new(folder.path(), Some(1 << 20), u64::MAX);
         assert!(!reserve.is_held() && !reserve.release().unwrap());
@@ -141,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_of_a_directory_that_is_not_there_yet_can_be_measured() {
+    fn disk_space_works_for_missing_directory() {
         let folder = tempfile::tempdir().unwrap();
         let space = DiskSpace::of(&folder.path().join("data/ledger")).unwrap();
         assert!(space.total_bytes > 0 && space.free_bytes <= space.total_bytes);

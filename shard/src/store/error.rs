@@ -1,6 +1,4 @@
-//! Errors of the store, as types.
-//!
-//! Owns their messages. Must never decide how an error is handled.
+//! Store error types.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,30 +7,30 @@ use ledger_proof::ReadFault;
 use ledger_types::ClusterId;
 use thiserror::Error;
 
-/// Why a data directory cannot be used.
+/// An error while opening a data directory.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum OpenError {
-    #[error("another server runs on this data directory: {}", directory.display())]
+    #[error("the data directory is in use by another server: {}", directory.display())]
     Locked { directory: PathBuf },
-    #[error("the data directory has format {found}, this build reads up to {supported}")]
+    #[error("the data directory has format version {found}, but this binary supports only up to {supported}")]
     NewerFormat { found: u32, supported: u32 },
     #[error("the data directory belongs to cluster {found}, not to {expected}")]
     OtherCluster { found: ClusterId, expected: ClusterId },
-    #[error("the identity file and the database in {} do not belong together: {detail}", directory.display())]
+    #[error("the identity file and the database in {} do not match: {detail}", directory.display())]
     Mismatch { directory: PathBuf, detail: &'static str },
     /// The node key is missing, so the store cannot sign as the same node.
     #[error("the node key is missing from {}", directory.display())]
     KeyMissing { directory: PathBuf },
-    #[error("the {what} is damaged: {}", path.display())]
+    #[error("the {what} is corrupt: {}", path.display())]
     Damaged { what: &'static str, path: PathBuf },
-    /// Without these rows the node cannot go on as the same one.
+    /// Without these rows the node cannot keep its identity.
     #[error(
-        "rows of the node itself are damaged in {}: if others have its replicas, begin with an empty directory",
+        "node-local rows are corrupt in {}: if other nodes have its replicas, restart with an empty data directory",
         directory.display()
     )]
     OwnRows { directory: PathBuf, source: StoreError },
-    #[error("cannot {doing} {}: {source}", path.display())]
+    #[error("failed to {doing} {}: {source}", path.display())]
     File { doing: &'static str, path: PathBuf, source: io::Error },
     /// The database failed.
     #[error(transparent)]
@@ -61,9 +59,9 @@ impl From<StoreError> for ReadFault {
     }
 }
 
-/// Why a store cannot join a cluster.
+/// An error while joining a store to a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum JoinError {
     #[error("the store belongs to cluster {found}")]
     OtherCluster { found: ClusterId },

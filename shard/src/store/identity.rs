@@ -1,6 +1,6 @@
-//! The identity of a data directory: its lock, its identity file, its node key, and the rows that repeat them.
+//! The identity of a data directory: its lock file, identity file and node key.
 //!
-//! Owns every file beside the database. Must never overwrite an existing identity or key.
+//! An existing identity or key is never overwritten.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -15,7 +15,7 @@ use rustix::io::Errno;
 
 use super::error::OpenError;
 
-/// Version of everything under a data directory that this build writes, and the highest it can read.
+/// The data directory format version that this binary writes, and the highest that it can read.
 pub const FORMAT_VERSION: u32 = 1;
 
 const LOCK_FILE: &str = "ledger.lock";
@@ -105,7 +105,7 @@ pub(super) fn random_store_id() -> Result<StoreId, OpenError> {
 fn random_bytes<const N: usize>() -> Result<[u8; N], OpenError> {
     let mut bytes = [0; N];
     OsRng.try_fill_bytes(&mut bytes).map_err(|error| OpenError::File {
-        doing: "draw random bytes",
+        doing: "read random bytes from",
         path: "/dev/urandom".into(),
         source: io::Error::other(error),
     })?;

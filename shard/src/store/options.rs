@@ -1,6 +1,4 @@
-//! How the database is opened, even if some of its files are damaged, and every tuning decision.
-//!
-//! Owns the mapping from [`StoreConfig`] to RocksDB's options. Must never write a row.
+//! RocksDB tuning: maps [`StoreConfig`] to options, and opens the database even if some SST files are corrupt.
 
 use std::path::Path;
 
@@ -20,17 +18,17 @@ const MIB: usize = 1024 * 1024;
 /// Memory and background work that one store may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreConfig {
-    /// Bytes of unflushed rows over all families.
+    /// Total memtable size across all column families, in bytes.
     pub write_buffer_bytes: usize,
-    /// Bytes of the block cache shared by all families.
+    /// Size of the block cache shared by all column families, in bytes.
     pub block_cache_bytes: usize,
     /// Threads for flushes and compactions.
     pub background_jobs: i32,
-    /// Bytes of write-ahead log after which the families that still need its oldest part are flushed.
+    /// Write-ahead log size in bytes above which the column families that still need its oldest file are flushed.
     pub wal_bytes_max: u64,
-    /// Table files that are kept open.
+    /// Maximum number of open SST files.
     pub open_files_max: i32,
-    /// Approximate size of a table file in bytes.
+    /// Target size of an SST file, in bytes.
     pub table_file_bytes: u64,
     /// Approximate number of bytes that one compaction rewrites. It needs as much free space until it is done.
     pub compaction_bytes_max: u64,
@@ -53,15 +51,15 @@ impl Default for StoreConfig {
     }
 }
 
-/// The write-ahead log and unflushed rows each take at most this fraction of the disk,
+/// The write-ahead log and the memtables each take at most this fraction of the disk.
 const LOG_PART: u64 = 16;
-/// and this fraction is kept free for a compaction, and again for deletions when new data is refused.
+/// Fraction of the disk kept free for a compaction, and again for deletions while new data is rejected.
 const COMPACTION_PART: u64 = 32;
-/// The space for deletions on large disks.
+/// Upper limit of the space kept free for deletions.
 const DELETIONS_BYTES_MAX: u64 = 2 << 30;
 
 impl StoreConfig {
-    /// Adapts the settings to a disk's size: all but the data itself takes a small part of it.
+    /// Scales the settings to a disk's size, so that overhead takes only a small part of it.
     pub(super) fn on_disk(mut self, disk_bytes: u64) -> StoreConfig {
         let part = |part: u64| (disk_bytes / part).max(MIB as u64);
         let buffer_bytes = usize::try_from(part(LOG_PART)).unwrap_or(usize::MAX);
@@ -72,8 +70,8 @@ impl StoreConfig {
         self
     }
 
-    /// The thresholds at which a disk of this size counts as low and as full. A full one still has room for what a
-    /// start recovers from the log, a low one for a compaction and for deletions as well.
+    /// The free space thresholds at which a disk of this size counts as low and as full. A full disk still has space
+    /// for write-ahead log recovery at startup; a low one also for a compaction and for deletions.
     pub(super) fn room_limits(&self, disk_bytes: u64) -> RoomLimits {
         let full_bytes = self.wal_bytes_max + self.write_buffer_bytes as u64;
         let deletions_bytes = (disk_bytes / COMPACTION_PART).min(DELETIONS_BYTES_MAX);
@@ -82,7 +80,7 @@ impl StoreConfig {
     }
 }
 
-/// Memory shared by all families; kept alive by the store for its gauges.
+/// Memory shared by all column families; kept by the store for its gauges.
 pub(super) struct SharedMemory {
     pub(super) cache: Cache,
     pub(super) write_buffers: WriteBufferManager,
@@ -100,8 +98,8 @@ impl SharedMemory {
     }
 }
 
-/// Opens the database twice: first in a mode that rejects damage, to recover the log, then in one that tolerates
-/// damaged files, to serve from it. Each mode would do harm in the other's place.
+/// Opens the database twice: first with `paranoid_checks`, to recover the write-ahead log safely, then without, to keep
+/// serving despite corrupt SST files. Neither mode is safe for the other purpose.
 pub(super) fn open_database(
     path: &Path,
     config: &StoreConfig,
@@ -117,9 +115,9 @@ pub(super) fn open_database(
         refuse_unknown_families(&options, path)?;
         match open(DamagePolicy::Refused) {
             Ok(recovered) => drop(recovered),
-            // Then the log is recovered in the other mode. It has gaps only if it is damaged as well.
+            // The tolerant mode then recovers the log, which has gaps only if it is corrupt as well.
             Err(error) if is_damaged_file(&error) => {
-                tracing::warn!(%error, "a file of the database is damaged");
+                tracing::warn!(%error, "found corrupt SST file while opening the database");
             }
             Err(error) => return Err(engine("open", error).into()),
         }
@@ -127,15 +125,15 @@ pub(super) fn open_database(
     Ok(open(DamagePolicy::Tolerated).map_err(|error| engine("open", error))?)
 }
 
-/// True if a table file is damaged, and not the log or the list of files.
+/// True if the corruption is in an SST file, not in the write-ahead log or the manifest.
 fn is_damaged_file(error: &rocksdb::Error) -> bool {
     error.kind() == rocksdb::ErrorKind::Corruption && error.as_ref().contains(".sst")
 }
 
-/// A newer build may add families; opening without them would fail with a less clear error.
+/// A newer binary may add column families; opening without them would fail with a less clear error.
 fn refuse_unknown_families(options: &Options, path: &Path) -> Result<(), OpenError> {
     let names = DB::list_cf(options, path);
-    let names = names.map_err(|error| engine("list its families", error))?;
+    let names = names.map_err(|error| engine("list its column families", error))?;
     let known = |name: &String| {
         name == rocksdb::DEFAULT_COLUMN_FAMILY_NAME
             || Family::ALL.iter().any(|family| family.name() == name)
@@ -146,21 +144,22 @@ fn refuse_unknown_families(options: &Options, path: &Path) -> Result<(), OpenErr
     Err(OpenError::NewerFormat { found: FORMAT_VERSION + 1, supported: FORMAT_VERSION })
 }
 
-/// How much damage an opened database tolerates.
+/// How much corruption an open database tolerates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum DamagePolicy {
-    /// None: recovery of the log ends where it is damaged, instead of skipping rows. Such a database stops accepting
-    /// writes once a compaction reads a damaged file, so it is not for serving.
+    /// None: log recovery stops at the first corruption instead of skipping rows. The database stops accepting writes
+    /// once a compaction reads a corrupt file, so this mode is not used for serving.
     Refused,
-    /// Damaged files: reading their rows fails, and everything else continues. RocksDB would also continue after a
-    /// failed write of its log, which [`super::rows::LogGate`] prevents.
+    /// Corrupt files: reads of their rows fail, and everything else continues. RocksDB would also continue after a
+    /// failed write-ahead log write, which [`super::rows::LogGate`] prevents.
     Tolerated,
 }
 
 /// Options of the database as a whole.
 ///
-/// All families share one log, so that point-in-time recovery yields a consistent prefix of history. Log files are not
-/// reused: RocksDB's own sources still mention a gap in recovery when reuse is combined with point-in-time recovery.
+/// All column families share one write-ahead log, so that point-in-time recovery yields a consistent prefix of history.
+/// Log files are not recycled: RocksDB's sources still mention a recovery gap when recycling is combined with
+/// point-in-time recovery.
 fn database(
     config: &StoreConfig,
     memory: &SharedMemory,
@@ -168,12 +167,12 @@ fn database(
     is_new: bool,
 ) -> Options {
     // Rows written without the log are flushed explicitly, and a failing flush would keep a store from closing.
-    // A file with an emptied block has fewer rows than it says, and would never be compacted.
+    // A file with an emptied block has fewer rows than its properties record, and would never be compacted.
     let mut options = Options::default()
         .get_options_from_string(
             "avoid_flush_during_shutdown=true;compaction_verify_record_count=false",
         )
-        .expect("the engine has these options");
+        .expect("RocksDB supports these options");
     options.create_if_missing(is_new);
     options.create_missing_column_families(true);
     options.set_error_if_exists(false);
@@ -201,7 +200,7 @@ fn database(
     options
 }
 
-/// The eight families with their own options.
+/// The eight column families with their options.
 fn families(
     config: &StoreConfig,
     memory: &SharedMemory,
@@ -209,7 +208,7 @@ fn families(
 ) -> Vec<ColumnFamilyDescriptor> {
     let descriptor = |family: Family| {
         let mut options = family_options(family, config, memory);
-        // This mode must not search for damage either.
+        // Compactions could hit a corrupt file, which this mode does not tolerate.
         options.set_disable_auto_compactions(damage == DamagePolicy::Refused);
         ColumnFamilyDescriptor::new(family.name(), options)
     };
@@ -218,7 +217,7 @@ fn families(
 
 fn family_options(family: Family, config: &StoreConfig, memory: &SharedMemory) -> Options {
     let mut options = Options::default();
-    // The write buffer manager flushes by the total size; a single family must not fill it twice over.
+    // The write buffer manager flushes by total size; a single column family must not fill it twice over.
     options.set_write_buffer_size((config.write_buffer_bytes / 2).max(MIB));
     options.set_max_write_buffer_number(4);
     options.set_level_compaction_dynamic_level_bytes(true);
@@ -245,7 +244,7 @@ fn family_options(family: Family, config: &StoreConfig, memory: &SharedMemory) -
     options
 }
 
-/// True for the families in which every write looks up its keys.
+/// True for the column families in which every write looks up its keys.
 fn has_point_lookups(family: Family) -> bool {
     matches!(family, Family::Latest | Family::Sessions)
 }
@@ -288,13 +287,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_disk_keeps_most_of_its_room_for_data() {
+    fn small_disk_keeps_most_space_for_data() {
         for disk_bytes in [128 * MIB, 160 * MIB, 384 * MIB, 2 << 30, 10 << 30, 1 << 40] {
             let disk_bytes = disk_bytes as u64;
             let config = StoreConfig::default().on_disk(disk_bytes);
             let RoomLimits { low_bytes, full_bytes } = config.room_limits(disk_bytes);
             assert!(low_bytes < disk_bytes / 4, "{disk_bytes}: {low_bytes}");
-            assert!(full_bytes >= config.wal_bytes_max, "{disk_bytes}: a start has room");
+            assert!(full_bytes >= config.wal_bytes_max, "{disk_bytes}: no space for recovery");
             assert!(low_bytes - full_bytes >= config.compaction_bytes_max, "{disk_bytes}");
         }
         assert_eq!(StoreConfig::default().on_disk(100 << 30), StoreConfig::default());

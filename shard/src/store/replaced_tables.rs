@@ -1,8 +1,7 @@
-//! The lines of shards' tables that were replaced as a whole, so that they can be named while a damaged block keeps
-//! scans out.
+//! Tracks the keys of owned tables that were replaced as a whole, so that their entries can be found with point reads
+//! while a corrupt block makes scans fail.
 //!
-//! Owns the keys of everything written to such a table since. Must never say what a line says, nor whether it is still
-//! there.
+//! Only the keys written since the replacement are recorded. Callers read the values, and must expect deleted keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
@@ -12,13 +11,13 @@ use ledger_shard_core::rows::owned_rows_range;
 use ledger_types::ShardId;
 use parking_lot::Mutex;
 
-/// The keys by table, which its first key names.
+/// The written keys of each replaced table, indexed by the table's first key.
 #[derive(Debug, Default)]
 pub(crate) struct ReplacedTables(Mutex<BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>>);
 
 impl ReplacedTables {
-    /// Adds the replaced tables of a batch that was written, by their first keys, and the lines in it. To be called before
-    /// the next batch is written.
+    /// Records the tables that a written batch replaced (by first key) and the table entries that it wrote. Must be
+    /// called before the next batch is written.
     pub(super) fn add(&self, replaced: Vec<Vec<u8>>, lines: Vec<Vec<u8>>) {
         let mut tables = self.0.lock();
         for first in replaced {
@@ -39,15 +38,14 @@ impl ReplacedTables {
         self.0.lock().contains_key(&owned_rows_range(shard).0)
     }
 
-    /// The keys of all lines that a shard's table can have in a range, in order, and of some that it had; `None` if it was
-    /// not replaced.
+    /// A sorted superset of the keys that a shard's table has in a range; `None` if the table was not replaced.
     pub(crate) fn lines(&self, shard: ShardId, range: &Range<Vec<u8>>) -> Option<Vec<Vec<u8>>> {
         let tables = self.0.lock();
         let lines = tables.get(&owned_rows_range(shard).0)?;
         Some(lines.iter().filter(|key| range.contains(*key)).cloned().collect())
     }
 
-    /// Forgets everything. Scans find the lines again.
+    /// Clears all records, once scans work again.
     pub(crate) fn forget(&self) {
         self.0.lock().clear();
     }

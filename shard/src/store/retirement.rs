@@ -1,7 +1,7 @@
-//! Deletes a store that its cluster has no use for, so that the data directory can begin anew.
+//! Crash-safe deletion of a store that its cluster no longer needs, so that the data directory can be reused.
 //!
-//! Owns the order that survives a crash: once the database has its other name, the next start finishes what is left. Must
-//! never be asked to delete a store with a replica: only the caller can know.
+//! Renaming the database is the commit point: after that, the next startup finishes the deletion. The caller must
+//! ensure that the store has no replicas.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -14,20 +14,20 @@ use super::{DATABASE_DIRECTORY, OpenError, Store};
 const RETIRED_DIRECTORY: &str = "db.retired";
 
 impl Store {
-    /// Deletes the store in a directory, so that the next start begins with a new one. Only for a store without replicas,
-    /// which no process has open.
+    /// Deletes the store in a directory, so that the next startup creates a new one. The store must have no replicas,
+    /// and no process may have it open.
     pub fn retire(directory: &Path) -> Result<(), OpenError> {
         let _lock = lock(directory)?;
         let (database, retired) =
             (directory.join(DATABASE_DIRECTORY), directory.join(RETIRED_DIRECTORY));
         let renamed =
             fs::rename(&database, &retired).and_then(|()| File::open(directory)?.sync_all());
-        renamed.map_err(|source| OpenError::file("give up", &database, source))?;
+        renamed.map_err(|source| OpenError::file("rename", &database, source))?;
         finish(directory)
     }
 }
 
-/// Finishes a deletion that has begun. To be called with the directory's lock.
+/// Finishes an interrupted deletion. The caller must hold the directory's lock.
 pub(super) fn finish(directory: &Path) -> Result<(), OpenError> {
     let retired = directory.join(RETIRED_DIRECTORY);
     if !retired.exists() {
@@ -40,7 +40,7 @@ pub(super) fn finish(directory: &Path) -> Result<(), OpenError> {
     let removed = gone(fs::remove_file(directory.join(IDENTITY_FILE)))
         .and_then(|()| gone(fs::remove_file(directory.join(KEY_FILE))))
         .and_then(|()| File::open(directory)?.sync_all())
-        // Last: without it, a new key beside it could be taken for the old one.
+        // Removed last: its presence marks the key and identity files as stale.
         .and_then(|()| fs::remove_dir_all(&retired))
         .and_then(|()| File::open(directory)?.sync_all());
     removed.map_err(|source| OpenError::file("delete", &retired, source))
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_begins_anew_wherever_its_deletion_was_interrupted() {
+    fn retire_finishes_after_interruption_at_any_step() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path();
         let open = || Store::open(path, None, &StoreConfig::default()).expect("it opens");
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_in_use_is_left_alone() {
+    fn retire_rejects_open_store() {
         let directory = tempfile::tempdir().expect("a directory");
         let store = Store::open(directory.path(), None, &StoreConfig::default()).expect("it opens");
         assert!(matches!(Store::retire(directory.path()), Err(OpenError::Locked { .. })));

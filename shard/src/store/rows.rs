@@ -1,8 +1,7 @@
-//! Reading and writing rows of the database.
+//! Row-level reads and writes, and ordering of the write-ahead log.
 //!
-//! Owns the order of writes and syncs of the write-ahead log, so that it never has a gap. Must never start one before the
-//! result of the last one is known, nor after one that failed: everything after a gap is lost in the next crash, even if it
-//! was synced.
+//! Writes are serialized, as are syncs, and neither is attempted after a failure. The log therefore never has a gap,
+//! after which everything would be lost in the next crash, even if it was synced.
 
 use std::ops::Range;
 
@@ -38,7 +37,7 @@ impl Store {
     }
 
     pub(crate) fn family(&self, family: Family) -> &ColumnFamily {
-        self.db.cf_handle(family.name()).expect("every family is opened with the database")
+        self.db.cf_handle(family.name()).expect("every column family is opened with the database")
     }
 
     /// Writes rows in one batch, in order. They are in the operating system's buffer for the log when this returns, and
@@ -97,8 +96,9 @@ impl Store {
         self.log_gate.sync(|| self.db.flush_wal(true))
     }
 
-    /// Replaces the rows `from <= key < to` of the `vaults` family with those that `rows` returns, in one write. Nobody
-    /// else writes meanwhile, so these can be the latest ones; `rows` must not write. An error of it changes nothing.
+    /// Atomically replaces the rows `from <= key < to` of the `vaults` column family with those that `rows` returns.
+    /// Other writers are blocked meanwhile, so `rows` sees the latest values; it must not write. If it fails, nothing
+    /// changes.
     pub(crate) fn rewrite_vault_rows<E: From<StoreError>>(
         &self,
         (from, to): (&[u8], &[u8]),
@@ -148,15 +148,16 @@ fn is_sabotaged() -> bool {
     false
 }
 
-/// A write batch for the database, atomic.
+/// An atomic write batch.
 pub(crate) struct StoreBatch<'a> {
     store: &'a Store,
     families: [&'a ColumnFamily; Family::ALL.len()],
     batch: WriteBatch,
     has_ranges: bool,
-    /// The first key of each shard's table that is replaced as a whole. No other range of the `vaults` family is deleted.
+    /// The first key of each owned table that is replaced as a whole. No other range of the `vaults` column family is
+    /// deleted.
     replaced_tables: Vec<Vec<u8>>,
-    /// The lines of shards' tables that are written.
+    /// The keys of the owned table entries that are written.
     table_lines: Vec<Vec<u8>>,
     tips: TipChanges,
 }
@@ -193,8 +194,8 @@ impl StoreBatch<'_> {
         self.batch.delete_range_cf(self.families[family as usize], from, to);
     }
 
-    /// Deletes a vault's rows. A range without any is skipped, because a range delete would slow readers down; one that
-    /// cannot be read has some.
+    /// Deletes a vault's rows. An empty range is skipped, because a range tombstone would slow down readers. An
+    /// unreadable range counts as non-empty.
     pub(crate) fn erase(&mut self, family: Family, vault: VaultRef) {
         let ((from, to), mut is_empty) = (vault_range(vault), true);
         let read = self.store.scan(ReadOptions::default(), family, &from..&to, &mut |_, _| {
@@ -219,7 +220,7 @@ impl StoreBatch<'_> {
         }
     }
 
-    /// True for few batches: only new, moved and deleted vaults change shards' tables.
+    /// True if the batch changes an owned table. Rare: only creating, moving or deleting a vault does.
     fn changes_tables(&self) -> bool {
         !self.replaced_tables.is_empty() || !self.table_lines.is_empty()
     }
@@ -229,8 +230,8 @@ impl StoreBatch<'_> {
         let bytes = self.batch.size_in_bytes() as u64;
         if !self.batch.is_empty() {
             let mut options = WriteOptions::default();
-            // Rows of a family are mostly in key order, so each is inserted near the last one. Range deletes are stored
-            // separately from rows, and RocksDB's hint does not distinguish the two places.
+            // Rows of a column family are mostly in key order, so each is inserted near the last one. Range deletes are
+            // stored separately from rows, and RocksDB's insert hint does not distinguish the two.
             options.set_memtable_insert_hint_per_batch(!self.has_ranges);
             #[cfg(feature = "failpoints")]
             options.disable_wal(is_sabotaged());
@@ -247,19 +248,19 @@ impl StoreBatch<'_> {
         Ok(bytes)
     }
 
-    /// Writes the batch without the write-ahead log: a crash undoes it unless its families were flushed. When
-    /// compaction is behind, other writes have priority. Not for the `vaults` family: see [`Store::rewrite_vault_rows`].
+    /// Writes the batch at low priority, bypassing the write-ahead log: a crash loses it unless its column families
+    /// were flushed. Not for the `vaults` column family: see [`Store::rewrite_vault_rows`].
     pub(crate) fn write_unlogged(self) -> Result<(), StoreError> {
         if self.batch.is_empty() {
             return Ok(());
         }
         let has_vault_rows = self.changes_tables() || !self.tips.is_empty();
-        assert!(!has_vault_rows, "no row of the vaults family bypasses the log");
+        assert!(!has_vault_rows, "rows of the vaults column family must not bypass the WAL");
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         options.set_low_pri(true);
         let written = self.store.db.write_opt(self.batch, &options);
-        written.map_err(|error| engine("write past its log", error))
+        written.map_err(|error| engine("write without the WAL", error))
     }
 }
 
@@ -294,7 +295,7 @@ impl LogGate {
         refuse_after(*self.has_failed.lock())?;
         let synced = sync();
         *self.has_failed.lock() |= synced.is_err();
-        synced.map_err(|error| engine("sync its log", error))?;
+        synced.map_err(|error| engine("sync the WAL", error))?;
         // A concurrent write that failed may have left a gap before the data that this sync was to make durable.
         refuse_after(*self.has_failed.lock())
     }
@@ -304,8 +305,8 @@ fn refuse_after(has_failed: bool) -> Result<(), StoreError> {
     match has_failed {
         false => Ok(()),
         true => {
-            let detail = "an earlier write or sync of its log failed".to_owned();
-            Err(StoreError { doing: "go on", detail })
+            let detail = "an earlier WAL write or sync failed".to_owned();
+            Err(StoreError { doing: "write or sync", detail })
         }
     }
 }
@@ -319,15 +320,15 @@ mod tests {
     }
 
     #[test]
-    fn nothing_follows_a_write_or_sync_that_failed() {
+    fn log_gate_rejects_everything_after_a_failure() {
         let gate = LogGate::default();
         gate.write(|| Ok(())).unwrap();
         gate.sync(|| Ok(())).unwrap();
         gate.sync(failed).unwrap_err();
-        gate.write(|| panic!("written behind a hole")).unwrap_err();
+        gate.write(|| panic!("wrote after a failure")).unwrap_err();
         let gate = LogGate::default();
         gate.write(failed).unwrap_err();
-        gate.sync(|| panic!("synced behind a hole")).unwrap_err();
+        gate.sync(|| panic!("synced after a failure")).unwrap_err();
         // If a write fails during a sync, the sync fails too.
         let gate = LogGate::default();
         let during = || {

@@ -1,4 +1,4 @@
-//! The data directory with real files and a real database.
+//! Tests for the data directory, with real files and a real database.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -25,7 +25,7 @@ fn raw(directory: &TempDir) -> DB {
 }
 
 #[test]
-fn a_directory_keeps_its_identity_and_counts_its_boots() {
+fn store_keeps_identity_and_counts_boots() {
     let directory = TempDir::new().unwrap();
     let first = open(&directory).unwrap();
     let (id, key) = (first.id(), first.node_key().0);
@@ -48,7 +48,7 @@ fn a_directory_keeps_its_identity_and_counts_its_boots() {
 }
 
 #[test]
-fn an_index_is_stored_in_pieces_that_a_seek_reads_one_of() {
+fn sst_indexes_are_partitioned() {
     let directory = TempDir::new().unwrap();
     let store = open(&directory).unwrap();
     for family in Family::ALL {
@@ -65,18 +65,18 @@ fn an_index_is_stored_in_pieces_that_a_seek_reads_one_of() {
 }
 
 #[test]
-fn a_second_server_on_the_directory_is_refused() {
+fn open_rejects_locked_directory() {
     let directory = TempDir::new().unwrap();
     let first = open(&directory).unwrap();
     let error = open(&directory).unwrap_err();
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
-    assert!(error.to_string().contains("another server runs on this data directory"));
+    assert!(error.to_string().contains("the data directory is in use by another server"));
     drop(first);
-    open(&directory).expect("the lock goes with the store");
+    open(&directory).expect("dropping the store releases the lock");
 }
 
 #[test]
-fn a_store_belongs_to_one_cluster_for_good() {
+fn store_joins_one_cluster_permanently() {
     let directory = TempDir::new().unwrap();
     let store = Store::open(directory.path(), Some(HERE), &StoreConfig::default()).unwrap();
     assert_eq!(store.cluster().unwrap(), None);
@@ -96,7 +96,7 @@ fn a_store_belongs_to_one_cluster_for_good() {
 }
 
 #[test]
-fn a_newer_format_is_refused_by_file_by_row_and_by_family() {
+fn open_rejects_newer_format() {
     let directory = TempDir::new().unwrap();
     let id = open(&directory).unwrap().id();
     let file = directory.path().join("ledger.identity");
@@ -134,7 +134,7 @@ fn raw_without(directory: &TempDir, family: &str) {
 }
 
 #[test]
-fn files_that_do_not_belong_together_are_refused() {
+fn open_rejects_mismatched_or_corrupt_files() {
     let (directory, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     drop((open(&directory).unwrap(), open(&other).unwrap()));
     let path = |name| directory.path().join(name);
@@ -161,7 +161,7 @@ fn files_that_do_not_belong_together_are_refused() {
 }
 
 #[test]
-fn a_node_whose_own_rows_are_damaged_says_what_to_do() {
+fn open_reports_corrupt_node_local_rows_with_advice() {
     let directory = TempDir::new().unwrap();
     let store = open(&directory).unwrap();
     let value: Vec<u8> = (0..=255).collect();
@@ -171,11 +171,11 @@ fn a_node_whose_own_rows_are_damaged_says_what_to_do() {
     damage(directory.path(), Family::Meta);
     let error = open(&directory).unwrap_err();
     assert!(matches!(error, OpenError::OwnRows { .. }), "{error}");
-    assert!(error.to_string().contains("begin with an empty directory"), "{error}");
+    assert!(error.to_string().contains("restart with an empty data directory"), "{error}");
 }
 
 #[test]
-fn making_a_store_survives_being_cut_short() {
+fn open_resumes_interrupted_store_creation() {
     let directory = TempDir::new().unwrap();
     let first = open(&directory).unwrap();
     let (id, key) = (first.id(), first.node_key().0);
@@ -224,7 +224,7 @@ fn count(store: &Store, family: Family, vault: VaultRef) -> usize {
 }
 
 #[test]
-fn an_erased_vault_leaves_its_neighbours_and_what_comes_with_the_same_round() {
+fn erase_keeps_neighbors_and_rows_of_the_same_batch() {
     let directory = TempDir::new().unwrap();
     let store = open(&directory).unwrap();
     let vaults = [VaultRef::new(1, 6), VaultRef::new(1, 7), VaultRef::new(1, 8)];
@@ -243,7 +243,7 @@ fn an_erased_vault_leaves_its_neighbours_and_what_comes_with_the_same_round() {
 }
 
 #[test]
-fn the_room_of_an_erased_vault_is_given_back() {
+fn reclaim_frees_space_of_erased_vault() {
     let directory = TempDir::new().unwrap();
     let store = open(&directory).unwrap();
     let (gone, stays) = (VaultRef::new(1, 7), VaultRef::new(1, 8));
@@ -260,7 +260,7 @@ fn the_room_of_an_erased_vault_is_given_back() {
         store.approximate_bytes(Family::Latest, &from, &to)
     };
     store.write_applied(&[gone], &[]).unwrap();
-    assert!(held(gone) > 1_000_000, "the file still has what nobody can read");
+    assert!(held(gone) > 1_000_000, "the file still holds the deleted rows");
     assert_eq!(count(&store, Family::Latest, gone), 0);
     let before = held(stays);
     assert!(store.reclaim(gone) > 1_000_000);

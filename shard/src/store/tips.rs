@@ -13,7 +13,7 @@ use std::sync::Arc;
 use ledger_types::VaultRef;
 use parking_lot::RwLock;
 
-/// Most cached rows, about 6 MiB. A full cache starts over, which costs each active vault one read.
+/// Maximum number of cached rows, about 6 MiB. A full cache is cleared, which costs each active vault one read.
 const TIPS_MAX: usize = 16_384;
 
 /// An encoded vault row.
@@ -46,7 +46,7 @@ struct Entries {
 }
 
 impl TipCache {
-    /// A vault's row, from memory or else from `load`; `None` if it has none. Errors if `load` does.
+    /// A vault's row, from the cache or else from `load`; `None` if it has none. Propagates errors from `load`.
     pub(crate) fn get_or_load<E>(
         &self,
         vault: VaultRef,
@@ -95,8 +95,8 @@ impl TipCache {
         written
     }
 
-    /// Removes the changed rows, and returns the new values of those that were cached. Others stay out, so that vaults
-    /// that nobody reads here take no room.
+    /// Evicts the changed rows, and returns the new values of those that were cached. Others are not added, so that
+    /// vaults that are never read on this node use no memory.
     fn begin_write(&self, changes: TipChanges) -> Vec<(VaultRef, Tip)> {
         let mut entries = self.0.write();
         assert!(entries.sequence.is_multiple_of(2), "vault rows have one writer at a time");
@@ -139,7 +139,7 @@ mod tests {
         let first = read(&cache, 1);
         assert!(cache.is_current(vault(), &first));
         write(&cache, changes(&[Some(2), None, Some(1)]));
-        assert!(!cache.is_current(vault(), &first), "even an equal row ends a read");
+        assert!(!cache.is_current(vault(), &first), "even an equal row invalidates a read");
         assert_eq!(*read(&cache, 99), [1], "it is served from memory");
     }
 

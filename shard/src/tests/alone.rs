@@ -1,4 +1,4 @@
-//! A replica that goes on alone after the others are lost for good.
+//! Tests for quorum recovery: one replica continues after the others are permanently lost.
 
 use ledger_shard_core::command::finish_restore::FinishRestore;
 use ledger_shard_core::entry::{EntryBuilder, EntryKind, LogEntry};
@@ -24,7 +24,7 @@ const RECOVERY: QuorumRecovery = QuorumRecovery {
     log_epoch: 9,
 };
 
-/// Adds an entry to the log of a stopped node, as if its leader had died before anybody acknowledged it.
+/// Appends an entry to the log of a stopped node, as if the leader had crashed before committing it.
 fn append(directory: &Path, command: &[u8]) {
     let store = open_store(directory);
     let end = log_end(&store, NodeId(SURVIVOR), ShardId(SHARD)).unwrap();
@@ -38,7 +38,7 @@ fn append(directory: &Path, command: &[u8]) {
     store.sync().unwrap();
 }
 
-/// Takes the vote of a stopped node, as if damage had cost its log entries.
+/// Makes a stopped node unable to vote, as if it had lost log entries to corruption.
 fn mute(directory: &Path) {
     let (store, shard) = (open_store(directory), ShardId(SHARD));
     let lost_term = log_end(&store, NodeId(SURVIVOR), shard).unwrap().term;
@@ -53,12 +53,12 @@ fn spoilt() -> VaultRef {
     VaultRef::new(99, 1)
 }
 
-/// A vault of which only the entity `worn` is damaged.
+/// A vault in which only the entity `worn` is corrupt.
 fn worn() -> VaultRef {
     VaultRef::new(10, 50)
 }
 
-/// Gives the shard of a stopped node [`spoilt`] as another vault, and damages [`worn`].
+/// Adds the vault [`spoilt`] to the shard of a stopped node, and corrupts [`worn`].
 fn spoil(directory: &Path) {
     let store = open_store(directory);
     let key = latest_key(worn(), StateKey::entity("worn").as_bytes());
@@ -111,18 +111,18 @@ fn a_replica_goes_on_alone(mode: DriverMode) {
     all.start_node(SURVIVOR);
 
     let handle = all.handle(SURVIVOR);
-    // Another replica than the one that is here is not meant, and repetitions change nothing.
+    // A request for a different replica is ignored, and repeated requests are idempotent.
     handle.recover_quorum(QuorumRecovery { replica_id: ReplicaId(99), ..RECOVERY });
     (0..3).for_each(|_| handle.recover_quorum(RECOVERY));
     wait_until("it leads", || all.leader(SHARD) == Some(SURVIVOR));
     let status = all.status(SURVIVOR, SHARD);
     assert_eq!((status.conf_state.voters.clone(), status.conf_state.epoch), (vec![SURVIVOR], 2));
-    assert_eq!(all.leader(2), None, "other shards wait for their majority");
+    assert_eq!(all.leader(2), None, "other shards still lack a quorum");
     assert_eq!(entity(all.store(SURVIVOR), SHARD, "last"), Some(value_of("last")));
     let closed = row(all.store(SURVIVOR));
     assert_eq!((closed.status, closed.log_epoch), (VaultStatus::Recovering, 9));
 
-    // One that cannot be read stays as it is, and hides no other.
+    // An unreadable vault is left unchanged, and does not hide the others.
     let reader = all.reader(SURVIVOR);
     let rows = reader.owned_rows(ShardId(SHARD)).unwrap();
     let worn_row = row_of(all.store(SURVIVOR), worn());
@@ -136,7 +136,7 @@ fn a_replica_goes_on_alone(mode: DriverMode) {
     assert_eq!(reader.released_rows().unwrap(), [(spoilt(), None)], "it may be one of them");
     drop(reader);
 
-    // The majority is lost again before the vault has its recovery block.
+    // The quorum is lost again before the vault has its recovery block.
     handle.recover_quorum(QuorumRecovery { epoch: 3, log_epoch: 12, ..RECOVERY });
     wait_until("it leads again", || {
         row(all.store(SURVIVOR)).log_epoch == 12 && all.leader(SHARD) == Some(SURVIVOR)
@@ -163,11 +163,11 @@ fn a_replica_goes_on_alone(mode: DriverMode) {
 }
 
 #[test]
-fn a_replica_goes_on_alone_inline() {
+fn quorum_recovery_inline() {
     a_replica_goes_on_alone(DriverMode::Inline);
 }
 
 #[test]
-fn a_replica_goes_on_alone_staged() {
+fn quorum_recovery_staged() {
     a_replica_goes_on_alone(DriverMode::Staged);
 }

@@ -1,5 +1,5 @@
-//! Power failures between any two steps: every directory is restored as it was then, or without some of the unsynced
-//! data, and the three nodes restart from that.
+//! Simulates power failures between steps: each data directory is copied, with all, some or none of its unsynced data,
+//! and the three nodes restart from the copies.
 
 use std::fs;
 use std::path::Path;
@@ -65,7 +65,7 @@ fn create_vault_or_write(all: &ScriptedCluster, shard: u64, step: usize) -> Vec<
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_at_any_crash_point() {
+fn acknowledged_writes_survive_every_crash_point() {
     let mut all = ScriptedCluster::start(TempDir::new().unwrap());
     let mut acknowledged: Vec<(u64, String)> = Vec::new();
     let mut open: Vec<(u64, String, Answer)> = Vec::new();
@@ -87,7 +87,7 @@ fn nothing_acknowledged_is_lost_at_any_crash_point() {
         }
         all.step();
         step += 1;
-        assert!(step < 2000, "the cluster does not get on");
+        assert!(step < 2000, "the cluster makes no progress");
         open.retain(|(shard, key, answer)| match &*answer.lock().unwrap() {
             None => true,
             Some(outcome) => {

@@ -1,4 +1,4 @@
-//! Corrupted bytes in the files of one node: the affected replica gets a new state, and nothing else stops.
+//! Tests for disk corruption on one node: the affected replica is rebuilt, and everything else keeps running.
 
 use std::fs;
 
@@ -9,10 +9,10 @@ use super::*;
 use crate::stages::stored_promise;
 use crate::vault_blocks::compaction_reads;
 
-/// Most vaults that are created in each shard during a repair.
+/// Maximum number of vaults created in each shard during a repair.
 const CREATED: u64 = 200;
 
-/// The table files of a family below a data directory, largest first. Each contains its family's name near its end.
+/// The SST files of a column family in a data directory, largest first. Each has its column family's name near its end.
 fn files_of(directory: &Path, family: Family) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory.join("db")).unwrap().map(|entry| entry.unwrap().path());
     let tables = entries.filter(|path| path.extension().is_some_and(|end| end == "sst"));
@@ -28,7 +28,7 @@ fn files_of(directory: &Path, family: Family) -> Vec<PathBuf> {
     files
 }
 
-/// Changes a byte of the first block of every file of a family.
+/// Flips a bit in the first block of every file of a column family.
 pub(crate) fn damage(directory: &Path, family: Family) {
     let files = files_of(directory, family);
     assert!(!files.is_empty(), "there is a file of the {} family", family.name());
@@ -39,7 +39,7 @@ pub(crate) fn damage(directory: &Path, family: Family) {
     }
 }
 
-/// Changes a byte of a value that begins so and cannot be compressed.
+/// Flips a bit in the incompressible value with this prefix.
 pub(crate) fn damage_value(directory: &Path, family: Family, beginning: &[u8]) {
     for path in files_of(directory, family) {
         let mut bytes = fs::read(&path).unwrap();
@@ -74,7 +74,7 @@ fn rebuilt(all: &RunningCluster, node: u64) -> u64 {
     all.metrics(node).replicas_rebuilt
 }
 
-/// Compacts a family as a whole. RocksDB refuses all writes after a compaction that failed.
+/// Compacts a whole column family. RocksDB rejects all writes after a failed compaction.
 fn assert_compacts(store: &Store, family: Family) {
     let (all, family) = (None::<&[u8]>, store.family(family));
     store.flush(&Family::ALL).unwrap();
@@ -84,13 +84,13 @@ fn assert_compacts(store: &Store, family: Family) {
     assert_eq!(number("rocksdb.num-files-at-level0"), Ok(Some(0)), "all files were compacted");
 }
 
-/// True if everything can be read, as compactions do: also what was deleted as a range.
+/// True if all rows are readable the way that compactions read them, including those under range tombstones.
 fn reads_through(store: &Store, family: Family) -> bool {
     store.scan(compaction_reads(), family, &b""[..]..&[0xff; 64][..], &mut |_, _| true).is_ok()
 }
 
-/// Damages a family on one node while that is down, writes to all existing data, creates vaults while the node is repaired,
-/// and waits until all nodes are equal. Returns them, and the node.
+/// Corrupts a column family on a stopped node, rewrites all existing data, creates vaults during the repair, and waits
+/// until all nodes converge. Returns the cluster and the repaired node.
 fn mends(family: Family, mode: DriverMode) -> (RunningCluster, u64) {
     let mut config = config(mode, 20);
     config.scrub_bytes_per_second = 64 << 20;
@@ -103,7 +103,7 @@ fn mends(family: Family, mode: DriverMode) -> (RunningCluster, u64) {
     // Small vaults of several shards share a block: it is emptied when the last of them is rebuilt.
     let mut created = 0..CREATED;
     wait_until("the damaged replicas are rebuilt", || {
-        // Some come after the snapshots were made.
+        // Some vaults are created after the snapshots.
         if let Some(number) = created.next() {
             let vault = |shard: u64| VaultRef::new(100 + shard, number);
             let create = |shard: u64| (shard, create(vault(shard)));
@@ -117,7 +117,7 @@ fn mends(family: Family, mode: DriverMode) -> (RunningCluster, u64) {
     all.wait_until_quiescent();
     all.assert_equal_state();
     for node in NODES.into_iter().filter(|&node| node != victim) {
-        assert_eq!(all.metrics(node).replicas_damaged, 0, "{family:?}: node {node} is whole");
+        assert_eq!(all.metrics(node).replicas_damaged, 0, "{family:?}: node {node} is intact");
     }
     assert_compacts(all.store(victim), family);
     // A repaired state behaves like any other.
@@ -130,17 +130,17 @@ fn mends(family: Family, mode: DriverMode) -> (RunningCluster, u64) {
 }
 
 #[test]
-fn a_damaged_file_of_values_costs_one_replica_a_snapshot() {
+fn corrupt_value_file_is_repaired_by_snapshot() {
     mends(Family::Latest, DriverMode::Inline);
 }
 
 #[test]
-fn a_damaged_file_of_blocks_costs_one_replica_a_snapshot() {
+fn corrupt_block_file_is_repaired_by_snapshot() {
     mends(Family::Blocks, DriverMode::Staged);
 }
 
 #[test]
-fn a_node_with_a_damaged_file_of_vault_rows_gets_them_back_and_sends_snapshots_again() {
+fn corrupt_vault_rows_are_repaired_and_node_sends_snapshots_again() {
     let (mut all, repaired) = mends(Family::Vaults, DriverMode::Inline);
     let others: Vec<u64> = NODES.into_iter().filter(|&node| node != repaired).collect();
     for &node in &others {
@@ -184,17 +184,17 @@ fn another_snapshot_comes(mode: DriverMode) {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_installed_is_followed_by_another_inline() {
+fn failed_install_is_retried_with_new_snapshot_inline() {
     another_snapshot_comes(DriverMode::Inline);
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_installed_is_followed_by_another_staged() {
+fn failed_install_is_retried_with_new_snapshot_staged() {
     another_snapshot_comes(DriverMode::Staged);
 }
 
 #[test]
-fn a_replica_that_lost_its_hard_state_begins_again_and_votes_once_it_has_caught_up() {
+fn lost_hard_state_blocks_voting_until_caught_up() {
     let shard = ShardId(1);
     let mut all = written(config(DriverMode::Inline, 20));
     let victim = all.leader(1).unwrap_or(1);
@@ -212,11 +212,11 @@ fn a_replica_that_lost_its_hard_state_begins_again_and_votes_once_it_has_caught_
     all.start_node(victim);
     let promise = stored_promise(all.store(victim), shard);
     assert_eq!(promise.lost_term, promised, "it may have acknowledged what it lost");
-    assert!(promise.term > promised, "it votes in no term again in which it may have voted");
+    assert!(promise.term > promised, "it never votes twice in a term");
     all.commit(&writes(41, 5));
     all.wait_until_quiescent();
     all.assert_equal_state();
-    // Without its vote there is no majority anymore.
+    // The quorum now depends on its vote.
     let other = NODES.into_iter().find(|&node| node != victim).unwrap();
     all.kill(other);
     all.commit(&writes(46, 5));

@@ -1,5 +1,5 @@
-//! A node in a separate process that really dies: killed from outside, or by itself because a write to disk failed.
-//! Everything that it acknowledged must still exist afterwards.
+//! Crash tests with a node in a child process, which is killed or aborts after a failed disk write. Every acknowledged
+//! write must survive.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
@@ -90,7 +90,7 @@ fn start_child(directory: &TempDir, mode: &str, file_blocks_max: &str) -> Child 
         .unwrap()
 }
 
-/// The writes that the child acknowledges, one after the other, until it ends.
+/// The writes that the child acknowledges, in order, until it exits.
 fn acknowledged(child: &mut Child) -> impl Iterator<Item = u64> + use<> {
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
     lines.map_while(Result::ok).filter_map(|line| line.strip_prefix(ACKNOWLEDGED)?.parse().ok())
@@ -109,7 +109,7 @@ fn assert_all_there(directory: &TempDir, acknowledged: u64) {
 }
 
 #[test]
-fn a_killed_node_comes_back_with_all_that_it_acknowledged() {
+fn killed_node_keeps_acknowledged_writes() {
     for mode in ["inline", "staged"] {
         let directory = TempDir::new().unwrap();
         let mut child = start_child(&directory, mode, "unlimited");
@@ -123,7 +123,7 @@ fn a_killed_node_comes_back_with_all_that_it_acknowledged() {
 }
 
 #[test]
-fn a_write_that_fails_ends_the_process_and_loses_nothing() {
+fn failed_disk_write_aborts_process_without_data_loss() {
     for mode in ["inline", "staged"] {
         let directory = TempDir::new().unwrap();
         let mut child = start_child(&directory, mode, "4096");

@@ -24,7 +24,7 @@ fn status(all: &ScriptedCluster, node: usize, shard: u64) -> Arc<crate::ReplicaS
 }
 
 #[test]
-fn a_hibernated_shard_is_seen_and_opened_by_a_request() {
+fn hibernated_shard_is_visible_and_opened_by_proposal() {
     let mut all = ScriptedCluster::start_hibernated(written());
     for _ in 0..100 {
         all.step();
@@ -39,7 +39,7 @@ fn a_hibernated_shard_is_seen_and_opened_by_a_request() {
         assert_eq!(all.nodes[node].handle.metrics().shards_opened, 0);
         assert_eq!(entity(&all.nodes[node].store, 2, "before"), Some(value_of("before")));
     }
-    // There is no leader, so the request is refused, but the next one finds one.
+    // There is no leader, so the request is rejected, but the next one finds one.
     let (answer, completion) = answer_slot();
     let handle = all.nodes[0].handle.clone();
     let deadline_ms = handle.now().monotonic_ms + 10_000;
@@ -58,7 +58,7 @@ fn a_hibernated_shard_is_seen_and_opened_by_a_request() {
 }
 
 #[test]
-fn a_read_and_a_wake_open_as_well() {
+fn hibernated_shard_is_opened_by_read_or_wake() {
     let mut all = ScriptedCluster::start_hibernated(written());
     all.nodes[1].handle.wake(ShardId(1));
     all.nodes[1].handle.wake(ShardId(77));
@@ -73,7 +73,7 @@ fn a_read_and_a_wake_open_as_well() {
 }
 
 #[test]
-fn a_hibernated_shard_starts_from_what_is_on_disk() {
+fn hibernated_shard_starts_from_disk_state() {
     let mut all = ScriptedCluster::start_hibernated(written());
     let replicas = NODES.map(|id| Replica { replica_id: ReplicaId(id), node: NodeId(id) });
     let stale = ReplicaBoot::new_shard(ShardId(1), ReplicaId(1), replicas.to_vec());

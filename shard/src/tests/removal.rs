@@ -1,4 +1,4 @@
-//! Replicas that are removed from a running node, and shards that come back to it.
+//! Tests for removing a replica from a running node, and adding the shard back.
 
 use ledger_shard_core::effects::MemberChange;
 use ledger_shard_core::rows::{VAULT_FAMILIES, raft_shard_range, vault_range};
@@ -24,7 +24,7 @@ fn rows_left(store: &Store) -> usize {
     rows
 }
 
-/// Replaces a replica of the moved shard, as its leader does when the metadata says so.
+/// Replaces a replica of the moved shard, as its leader does when the metadata changes.
 fn replace(all: &RunningCluster, old: ReplicaId, new: Replica) {
     let id = new.replica_id;
     wait_until("the new replica votes", || {
@@ -61,7 +61,7 @@ fn a_shard_leaves_a_node_and_comes_back(mode: DriverMode) {
     let (shard, old, handle) = (ShardId(MOVED), ReplicaId(node), all.handle(node));
     assert!(rows_left(all.store(node)) > 40);
 
-    // Another replica than the one that is here is not meant.
+    // A request for a different replica is ignored.
     handle.destroy(shard, ReplicaId(99));
     handle.destroy(shard, old);
     handle.destroy(shard, old);
@@ -96,21 +96,21 @@ fn a_shard_leaves_a_node_and_comes_back(mode: DriverMode) {
 }
 
 #[test]
-fn a_shard_leaves_a_node_and_comes_back_inline() {
+fn shard_leaves_node_and_returns_inline() {
     a_shard_leaves_a_node_and_comes_back(DriverMode::Inline);
 }
 
 #[test]
-fn a_shard_leaves_a_node_and_comes_back_staged() {
+fn shard_leaves_node_and_returns_staged() {
     a_shard_leaves_a_node_and_comes_back(DriverMode::Staged);
 }
 
 #[test]
-fn the_preferred_leader_leads_until_the_number_decides_again() {
+fn preferred_leader_overrides_default_until_cleared() {
     let all = RunningCluster::with(config(DriverMode::Inline, 20));
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
-    // By its number, shard 1 prefers the second voter.
-    wait_until("the shard's number decides", || all.leader(MOVED) == Some(2));
+    // By default, shard 1 prefers the second voter.
+    wait_until("the default preference applies", || all.leader(MOVED) == Some(2));
     let prefer = |preferred: BTreeMap<ShardId, ReplicaId>| {
         for node in NODES {
             all.handle(node).set_preferred_leaders(preferred.clone());
@@ -119,5 +119,5 @@ fn the_preferred_leader_leads_until_the_number_decides_again() {
     prefer(BTreeMap::from([(ShardId(MOVED), ReplicaId(3))]));
     wait_until("the preferred replica leads", || all.leader(MOVED) == Some(3));
     prefer(BTreeMap::new());
-    wait_until("the number decides again", || all.leader(MOVED) == Some(2));
+    wait_until("the default preference applies again", || all.leader(MOVED) == Some(2));
 }

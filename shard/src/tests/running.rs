@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::{Driver, SystemClock};
 
-/// Far longer than anything here takes on a busy machine.
+/// Timeout for any wait; generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) struct RunningCluster {
@@ -74,7 +74,7 @@ impl RunningCluster {
         self.network.disconnect(node);
         let (driver, store) = self.nodes.remove(&node).unwrap();
         drop(driver);
-        Arc::into_inner(store).expect("the driver gave its hold on the store back");
+        Arc::into_inner(store).expect("the driver released its reference to the store");
     }
 
     pub(super) fn leader(&self, shard: u64) -> Option<u64> {
@@ -148,7 +148,7 @@ impl RunningCluster {
 pub(super) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !condition() {
-        assert!(begin.elapsed() < PATIENCE, "not in {PATIENCE:?}: {what}");
+        assert!(begin.elapsed() < PATIENCE, "timed out after {PATIENCE:?}: {what}");
         thread::sleep(Duration::from_millis(1));
     }
 }
@@ -209,7 +209,8 @@ fn three_nodes_keep_their_promises(mode: DriverMode) {
     }
 }
 
-/// A cluster with one node down and the others' logs truncated beyond its own; also which, and keys per shard.
+/// A cluster with one node down and the others' logs truncated beyond its own. Also returns that node and the number of
+/// keys per shard.
 pub(super) fn left_behind(mode: DriverMode) -> (RunningCluster, u64, u64) {
     let mut config = config(mode, 20);
     config.core.log_entries_max = 20;
@@ -222,7 +223,7 @@ pub(super) fn left_behind(mode: DriverMode) -> (RunningCluster, u64, u64) {
     all.kill(victim);
     // One after the other, because concurrent commands share an entry.
     let mut written = 20;
-    wait_until("the logs of the others are cut", || {
+    wait_until("the other nodes have truncated their logs", || {
         all.commit(&writes(written, 1));
         written += 1;
         all.nodes.keys().all(|&node| {
@@ -258,27 +259,27 @@ fn a_node_that_was_away_too_long_gets_snapshots(mode: DriverMode) {
 }
 
 #[test]
-fn a_node_that_was_away_too_long_gets_snapshots_inline() {
+fn lagging_node_catches_up_by_snapshot_inline() {
     a_node_that_was_away_too_long_gets_snapshots(DriverMode::Inline);
 }
 
 #[test]
-fn a_node_that_was_away_too_long_gets_snapshots_staged() {
+fn lagging_node_catches_up_by_snapshot_staged() {
     a_node_that_was_away_too_long_gets_snapshots(DriverMode::Staged);
 }
 
 #[test]
-fn three_nodes_keep_their_promises_inline() {
+fn cluster_keeps_writes_across_restarts_inline() {
     three_nodes_keep_their_promises(DriverMode::Inline);
 }
 
 #[test]
-fn three_nodes_keep_their_promises_staged() {
+fn cluster_keeps_writes_across_restarts_staged() {
     three_nodes_keep_their_promises(DriverMode::Staged);
 }
 
 #[test]
-fn callers_of_a_stopping_node_are_answered() {
+fn shutdown_rejects_waiting_callers() {
     for mode in [DriverMode::Inline, DriverMode::Staged] {
         let mut all = RunningCluster::start(mode);
         all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));

@@ -13,7 +13,7 @@ use crate::{Clock, MetricsReading, StateReader};
 
 const TICK_MS: u64 = 50;
 
-/// A clock that moves when the test says so.
+/// A manually advanced clock.
 pub(super) struct HandClock {
     monotonic_ms: AtomicU64,
 }
@@ -213,7 +213,7 @@ fn one_sync_covers_the_shards_of_a_step() {
 }
 
 #[test]
-fn an_applied_write_is_readable_when_it_is_answered() {
+fn write_is_readable_when_acknowledged() {
     let mut all = ScriptedCluster::start(new_root());
     all.commit(1, &create_vault(1));
     for round in 0..20 {
@@ -226,7 +226,7 @@ fn an_applied_write_is_readable_when_it_is_answered() {
 }
 
 #[test]
-fn a_read_waits_for_what_was_committed_before_it() {
+fn read_waits_for_earlier_commits() {
     let mut all = ScriptedCluster::start(new_root());
     all.commit(1, &create_vault(1));
     let number = all.number();
@@ -237,7 +237,7 @@ fn a_read_waits_for_what_was_committed_before_it() {
     let deadline_ms = leader.handle.now().monotonic_ms + 10_000;
     let (read, completion) = answer_slot();
     leader.handle.read(ShardId(1), deadline_ms, completion);
-    assert!(read.lock().unwrap().is_none(), "a read is never answered at the door");
+    assert!(read.lock().unwrap().is_none(), "a ReadIndex read never completes synchronously");
     all.step_until("the read", |_| read.lock().unwrap().is_some());
     assert!(read.lock().unwrap().unwrap().unwrap() >= index);
     let (nowhere, completion) = answer_slot();
@@ -253,7 +253,7 @@ fn lease_serves_a_steady_load_without_waiting_and_expires_in_a_pause() {
     // A transfer would end the lease.
     let leader = all.nodes[1].handle.clone();
     all.step_until("the preferred leader", |_| leader.leads(shard));
-    assert_eq!(leader.begin_lease_read(shard), None, "nobody has read yet");
+    assert_eq!(leader.begin_lease_read(shard), None, "no read has acquired a lease yet");
     leader.read(shard, u64::MAX, Box::new(drop));
     all.step_until("a lease", |_| leader.begin_lease_read(shard).is_some());
     // Two seconds.
@@ -270,7 +270,7 @@ fn lease_serves_a_steady_load_without_waiting_and_expires_in_a_pause() {
 }
 
 #[test]
-fn point_read_runs_again_if_the_vault_is_written_meanwhile() {
+fn point_read_retries_after_concurrent_write() {
     let mut all = ScriptedCluster::start(new_root());
     all.commit(1, &create_vault(1));
     let (reader, vault) = (all.leader(1).unwrap().reader.clone(), vault_of(1));
@@ -335,7 +335,7 @@ fn every_node_reads_and_proves_what_was_written() {
 }
 
 #[test]
-fn rows_of_others_are_durable_when_they_are_reported() {
+fn checkpoint_rows_are_durable_on_completion() {
     let mut all = ScriptedCluster::start(new_root());
     all.step();
     let reported = Arc::new(Mutex::new(false));
@@ -367,7 +367,7 @@ fn control_command_overtakes_the_backlog_of_its_vault() {
 }
 
 #[test]
-fn more_than_fits_is_refused_at_the_door() {
+fn admission_rejects_requests_over_the_byte_limit() {
     let mut all = ScriptedCluster::start(new_root());
     all.commit(1, &create_vault(1));
     let leader = all.leader(1).unwrap();

@@ -1,4 +1,4 @@
-//! A changed byte under the rows of several shards.
+//! Tests for repairing a corrupt block that holds rows of several shards.
 
 use std::cell::Cell;
 use std::fs;
@@ -85,7 +85,7 @@ fn scanned(store: &Store) -> Rows {
     rows
 }
 
-/// Two shards with these many vaults each, a deleted vault, and one that waits for its next owner. The damaged block has
+/// A store with the given shards, a deleted vault, and a vault that waits for its next owner. The corrupt block has
 /// rows of all of them.
 fn damaged(
     directory: &Path,
@@ -111,7 +111,7 @@ fn damaged(
     open_store(directory)
 }
 
-/// Repairs a block while somebody has a view that ends at the third pause. Returns the number of pauses.
+/// Repairs a block while an older view stays open until the third pause. Returns the number of pauses.
 fn waits_for_a_view(store: &Store) -> u32 {
     let (earlier, waits) = (Cell::new(Some(StoreView::pinned(store))), Cell::new(0));
     let wait = |_: Duration| {
@@ -142,7 +142,7 @@ fn damage_and_repair(vaults: u64) {
     assert!(matches!(kept, Err(NotRepaired::Unclaimed(_))), "{kept:?}");
     write(&store, &Rows::from([(vault_row_key(waiting), value(1))]));
 
-    // The node creates vaults meanwhile, and ends between the two steps.
+    // The node creates vaults concurrently, and shuts down between the two steps.
     thread::scope(|scope| {
         scope.spawn(|| (0..CREATED).for_each(|number| write(&store, &created(number))));
         let stopped = repair(&store, &|_| true);
@@ -160,7 +160,7 @@ fn damage_and_repair(vaults: u64) {
     assert_eq!(stored(&gone), None);
 
     shards.iter().for_each(|(shard, rows)| rebuild(&store, *shard, rows));
-    assert_eq!(waits_for_a_view(&store), 3, "the block stays while somebody has an earlier view");
+    assert_eq!(waits_for_a_view(&store), 3, "the block is kept while an older view is open");
     assert_eq!(scanned(&store), expected);
 
     let (all, family) = (None::<&[u8]>, store.family(Family::Vaults));
@@ -173,16 +173,16 @@ fn damage_and_repair(vaults: u64) {
 }
 
 #[test]
-fn a_block_with_all_rows_is_emptied_once_they_are_known_and_brings_none_back() {
+fn repair_of_block_with_all_rows_resurrects_nothing() {
     damage_and_repair(2);
 }
 
 #[test]
-fn a_block_with_some_rows_is_emptied_once_they_are_known_and_brings_none_back() {
+fn repair_of_block_with_some_rows_resurrects_nothing() {
     damage_and_repair(200);
 }
 
-/// A store in which these rows are all that a file has, and its first block is damaged.
+/// A store with one SST file of these rows, whose first block is corrupt.
 fn damaged_file(directory: &Path, rows: &Rows) -> Arc<Store> {
     let store = open_store(directory);
     write(&store, rows);
@@ -193,7 +193,7 @@ fn damaged_file(directory: &Path, rows: &Rows) -> Arc<Store> {
 }
 
 #[test]
-fn a_purged_vault_between_two_owners_is_lost_only_if_its_last_one_has_no_row_of_it() {
+fn repair_keeps_purged_vault_only_if_previous_owner_has_its_row() {
     let (shard, vault) = (SHARDS[0], VaultRef::new(1, 1));
     let (key, line) = (
         vault_row_key(vault),
@@ -211,7 +211,7 @@ fn a_purged_vault_between_two_owners_is_lost_only_if_its_last_one_has_no_row_of_
         batch.write().unwrap();
         write(&store, &table);
         let Err(NotRepaired::Shards(lost)) = repair(&store, &|_| false) else {
-            panic!("nobody knows whether the vault is still here");
+            panic!("expected the repair to wait for the shard");
         };
         assert!(lost.into_keys().eq([shard]));
         // Its snapshot has the vault until another shard has adopted it.
@@ -224,10 +224,10 @@ fn a_purged_vault_between_two_owners_is_lost_only_if_its_last_one_has_no_row_of_
 }
 
 #[test]
-fn the_last_vault_of_a_block_is_found_by_its_blocks() {
+fn repair_finds_last_vault_of_block_by_its_blocks() {
     let directory = TempDir::new().unwrap();
     let (last, next) = (VaultRef::new(1, 1), VaultRef::new(1, 2));
-    // A block ends behind so large a row, and no key is between these two that could tell the blocks apart.
+    // The large row ends the block, and no key lies between these two that could tell the blocks apart.
     let rows = [(vault_row_key(last), vec![1; 64 << 10]), (vault_row_key(next), value(1))];
     let store = damaged_file(directory.path(), &Rows::from(rows));
     let mut batch = store.batch(0);
@@ -240,7 +240,7 @@ fn the_last_vault_of_a_block_is_found_by_its_blocks() {
 }
 
 #[test]
-fn a_boundary_is_found_to_the_last_bit() {
+fn boundary_search_is_exact() {
     let behind = [7; KEY_BYTES];
     let (before, found) = boundary(|key| key < &behind[..]);
     assert_eq!((before[KEY_BYTES - 1], found), (6, behind));

@@ -1,4 +1,4 @@
-//! An installation that is interrupted anywhere ends, after the next start, with the installed state.
+//! Tests that an installation interrupted at any step is completed by the next startup.
 
 use ledger_shard_core::rows::vault_row_key;
 use ledger_shard_core::view::StateView;
@@ -63,7 +63,7 @@ fn old_replica() -> Node {
 }
 
 #[test]
-fn every_crash_ends_with_the_whole_state_or_the_old_one() {
+fn install_crash_leaves_old_or_new_state() {
     for reached in ALL {
         let all = received_by(old_replica());
         let before = state_of(&all.node.store);
@@ -94,7 +94,7 @@ fn every_crash_ends_with_the_whole_state_or_the_old_one() {
         assert_installed(&store, &all);
         let staging = incoming_directory(directory.path(), all.manifest.id);
         assert_eq!(staging.exists(), reached == InstallStage::Finished, "{reached:?}");
-        // And the following start has nothing to do.
+        // The following startup has nothing to resume.
         drop(store);
         let store = open_store(directory.path());
         assert_eq!(boot::load(&store, RECEIVER.node).unwrap().records, []);
@@ -122,7 +122,7 @@ fn assert_installed(store: &Store, all: &ReceivedSnapshot) {
 }
 
 #[test]
-fn a_crash_in_the_second_try_is_no_worse() {
+fn install_survives_crash_while_resuming() {
     let all = received_by(old_replica());
     install_up_to(&mut all.install(), InstallStage::SomeRows);
     let directory = crashed(&all.node);
@@ -139,7 +139,7 @@ fn a_crash_in_the_second_try_is_no_worse() {
 }
 
 #[test]
-fn an_installation_that_is_stopped_goes_on_at_the_next_start() {
+fn install_stopped_by_shutdown_resumes_at_startup() {
     let all = received_by(old_replica());
     all.snapshots.begin_install(&all.manifest).unwrap();
     let stopped = run(all.install(), &AtomicBool::new(true)).unwrap_err();
@@ -151,7 +151,7 @@ fn an_installation_that_is_stopped_goes_on_at_the_next_start() {
 }
 
 #[test]
-fn files_that_an_end_after_the_last_step_leaves_go_at_the_next_start() {
+fn leftover_install_files_are_removed_at_startup() {
     for reached in [InstallStage::Nothing, InstallStage::Finished] {
         let all = received_by(old_replica());
         install_up_to(&mut all.install(), reached);
@@ -173,7 +173,7 @@ fn files_that_an_end_after_the_last_step_leaves_go_at_the_next_start() {
 }
 
 #[test]
-fn damaged_files_keep_one_shard_out() {
+fn corrupt_snapshot_files_block_only_their_shard() {
     let all = received_by(old_replica());
     install_up_to(&mut all.install(), InstallStage::Marked);
     let directory = crashed(&all.node);
@@ -189,16 +189,16 @@ fn damaged_files_keep_one_shard_out() {
     let mut bytes = whole.clone();
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(&path, &bytes).unwrap();
-    refused("another digest");
+    refused("does not match its digest");
     fs::write(&path, &whole[..whole.len() - 1]).unwrap();
-    refused("no run of records");
+    refused("invalid record framing");
     fs::remove_file(&path).unwrap();
-    refused("cannot read");
+    refused("failed to read");
     fs::write(&path, &whole).unwrap();
     let path = staged.join("manifest");
     let manifest = fs::read(&path).unwrap();
     fs::write(&path, &manifest[1..]).unwrap();
-    refused("not the one that the marker names");
+    refused("does not match the install marker");
     fs::remove_file(&path).unwrap();
     refused("is missing");
     // Once the file is repaired, the installation continues.
@@ -210,7 +210,7 @@ fn damaged_files_keep_one_shard_out() {
 }
 
 #[test]
-fn a_snapshot_that_does_not_know_the_replica_changes_nothing() {
+fn install_rejects_snapshot_that_lacks_the_replica() {
     let all = received_by(Node::added());
     let before = state_of(&all.node.store);
     let unknown_peer = Marker { replica_id: ReplicaId(99), ..marker(&all.manifest) };

@@ -1,4 +1,4 @@
-//! Every kind of damage is rejected, each with its own error.
+//! Tests that verification rejects each kind of snapshot corruption with a specific error.
 
 use ledger_proof::{Record, TreeAnchor, hash};
 use ledger_shard_core::integrity::IssueKind;
@@ -14,7 +14,7 @@ use ledger_types::StateKey;
 use super::super::files::file_path;
 use super::*;
 
-/// A snapshot in memory, to be damaged.
+/// An in-memory snapshot that tests can corrupt.
 #[derive(Clone)]
 struct SnapshotParts {
     manifest: SnapshotManifest,
@@ -42,7 +42,7 @@ fn records(bytes: &[u8]) -> Rows {
 }
 
 impl SnapshotParts {
-    /// The first file of a family.
+    /// The first file of a column family.
     fn file_of(&self, family: Family) -> usize {
         self.manifest.files.iter().position(|file| file.family == family).unwrap()
     }
@@ -54,7 +54,7 @@ impl SnapshotParts {
         line.digest = hash::plain(bytes);
     }
 
-    /// Changes the rows of a family, which become one file, and updates the manifest.
+    /// Modifies the rows of a column family, merges them into one file, and updates the manifest.
     fn change(&self, family: Family, change: impl FnOnce(&mut Rows)) -> SnapshotParts {
         let mut rows = Rows::new();
         let (mut lines, mut files) = (Vec::new(), Vec::new());
@@ -87,7 +87,7 @@ impl SnapshotParts {
         }
     }
 
-    /// Without the row of this key.
+    /// A copy without the row of this key.
     fn without(&self, family: Family, key: &[u8]) -> SnapshotParts {
         self.change(family, |rows| {
             let before = rows.len();
@@ -106,7 +106,7 @@ impl SnapshotParts {
         })
     }
 
-    /// Receives it with a new replica.
+    /// Receives and verifies the snapshot on a new replica.
     fn receive(&self) -> Result<(), SnapshotError> {
         let directory = TempDir::new().unwrap();
         let metrics = Arc::new(Metrics::default());
@@ -129,7 +129,7 @@ impl SnapshotParts {
     }
 }
 
-/// Asserts that the damage is rejected with this error.
+/// Asserts that the corrupt snapshot is rejected with this error.
 macro_rules! refused {
     ($damaged:expr, $pattern:pat $(if $guard:expr)?) => {
         let error = $damaged.refusal();
@@ -137,7 +137,7 @@ macro_rules! refused {
     };
 }
 
-/// Asserts that the damage is found in a vault, as an issue of this kind.
+/// Asserts that verification reports a vault integrity issue of this kind.
 macro_rules! found {
     ($damaged:expr, $kind:ident) => {
         match $damaged.refusal() {
@@ -159,7 +159,7 @@ fn insert(rows: &mut Rows, key: Vec<u8>, value: Vec<u8>) {
 }
 
 #[test]
-fn whole_snapshots_pass_however_they_are_cut() {
+fn verify_accepts_any_split_into_files() {
     let whole = loose();
     whole.receive().unwrap();
     for family in VAULT_FAMILIES {
@@ -168,7 +168,7 @@ fn whole_snapshots_pass_however_they_are_cut() {
 }
 
 #[test]
-fn a_flipped_byte_in_any_family_is_found() {
+fn verify_detects_flipped_byte_in_every_column_family() {
     let whole = loose();
     let families = [Family::Vaults].into_iter().chain(VAULT_FAMILIES);
     for family in families {
@@ -184,7 +184,7 @@ fn a_flipped_byte_in_any_family_is_found() {
 }
 
 #[test]
-fn a_file_that_is_no_run_of_records_is_refused() {
+fn verify_rejects_invalid_framing() {
     let whole = loose();
     for lost in [1, 5, 100] {
         let mut damaged = whole.clone();
@@ -210,7 +210,7 @@ fn a_file_that_is_no_run_of_records_is_refused() {
 }
 
 #[test]
-fn files_and_keys_keep_their_order() {
+fn verify_rejects_unordered_files_and_keys() {
     let whole = loose();
     let first = whole.file_of(Family::Latest);
     let mut damaged = whole.clone();
@@ -239,7 +239,7 @@ fn files_and_keys_keep_their_order() {
 }
 
 #[test]
-fn another_cluster_or_shard_is_refused() {
+fn verify_rejects_wrong_cluster_or_shard() {
     let whole = loose();
     let mut damaged = whole.clone();
     damaged.manifest.cluster = ClusterId([4; 16]);
@@ -260,7 +260,7 @@ fn another_cluster_or_shard_is_refused() {
 }
 
 #[test]
-fn rows_of_others_are_refused_in_every_family() {
+fn verify_rejects_foreign_rows_in_every_column_family() {
     let whole = loose();
     for family in VAULT_FAMILIES {
         for unknown_peer in [vault(9, 1), vault(10, 3), vault(99, 9)] {
@@ -287,7 +287,7 @@ fn rows_of_others_are_refused_in_every_family() {
 }
 
 #[test]
-fn the_table_of_vaults_and_their_rows_fit() {
+fn verify_checks_owned_table_against_vault_rows() {
     let whole = loose();
     let ownership = [
         whole.change_row(|row| row.owner = OTHER),
@@ -315,7 +315,7 @@ fn the_table_of_vaults_and_their_rows_fit() {
 }
 
 #[test]
-fn blocks_are_a_chain_without_a_hole() {
+fn verify_rejects_broken_block_chain() {
     let whole = loose();
     let without = |key: Vec<u8>| whole.without(Family::Blocks, &key);
     for height in [0, 1, 30, 60] {
@@ -333,7 +333,7 @@ fn blocks_are_a_chain_without_a_hole() {
     let flip = |key: Vec<u8>, place: usize| {
         whole.change(Family::Blocks, |rows| value_at(rows, &key)[place] ^= 1)
     };
-    // Its own hash, and so the next header's link to it.
+    // Changes the header's hash, which breaks the next header's link to it.
     found!(flip(block_header_key(VAULTS[0], 30), 140), Chain);
     found!(flip(block_header_key(VAULTS[0], 60), 140), VaultRow);
     found!(flip(block_body_key(VAULTS[0], 30), 60), Body);
@@ -346,7 +346,7 @@ fn blocks_are_a_chain_without_a_hole() {
 }
 
 #[test]
-fn state_is_what_the_tip_commits_to() {
+fn verify_checks_state_against_tip_root() {
     let whole = loose();
     let key = latest_key(VAULTS[0], StateKey::entity("last").as_bytes());
     let other_value = whole.change(Family::Latest, |rows| value_at(rows, &key).push(7));
@@ -412,7 +412,7 @@ fn state_is_what_the_tip_commits_to() {
 }
 
 #[test]
-fn every_row_of_the_tree_belongs_to_an_anchor() {
+fn verify_rejects_tree_rows_without_anchor() {
     let whole = loose();
     let find = |rows: &[Row], wanted: fn(&TreeRow) -> bool| {
         let mut all = rows.iter().filter(|(key, _)| key.starts_with(&VAULTS[0].to_bytes()));
@@ -455,12 +455,12 @@ fn every_row_of_the_tree_belongs_to_an_anchor() {
 }
 
 #[test]
-fn history_and_sessions_are_in_their_format() {
+fn verify_rejects_malformed_history_and_sessions() {
     let whole = loose();
     let history =
         |change: &dyn Fn(&mut Row)| whole.change(Family::History, |rows| change(&mut rows[0]));
     found!(history(&|(_, value)| value.truncate(92)), Unreadable);
-    // A record that is no older than what replaced it.
+    // A record that is not older than its replacement.
     found!(history(&|(_, value)| value[9..17].fill(0xff)), Record);
     let sessions =
         |change: &dyn Fn(&mut Row)| whole.change(Family::Sessions, |rows| change(&mut rows[0]));
@@ -473,7 +473,7 @@ fn history_and_sessions_are_in_their_format() {
 }
 
 #[test]
-fn a_purged_vault_has_a_bare_row_and_no_other() {
+fn verify_requires_purged_vault_to_have_no_data() {
     let mut purged = loose().change_row(|row| *row = row.purged());
     for family in VAULT_FAMILIES {
         refused!(purged, VerifyError::ForeignRows { .. });

@@ -1,4 +1,4 @@
-//! Removed replicas on disk: everything of them is deleted, from any step on, and nothing of the other shard.
+//! Tests that a removed replica is fully deleted, after an interruption at any step, without affecting other shards.
 
 use ledger_shard_core::destruction::{ReleasedVault, marker};
 use ledger_shard_core::effects::StoppedReplica;
@@ -23,14 +23,14 @@ pub(super) fn assert_destroyed(store: &Store) {
     }
 }
 
-/// The keys of the meta family that begin so.
+/// The keys of the meta column family with this prefix.
 fn keys_with(store: &Store, prefix: &str) -> Vec<Vec<u8>> {
     let mut keys = Vec::new();
     store.scan_meta(prefix.as_bytes(), &mut |key, _| keys.push(key.to_vec())).unwrap();
     keys
 }
 
-/// The state after some steps of a destruction.
+/// Runs the first `steps` steps of a destruction.
 fn begun(store: &Store, steps: usize) {
     match steps {
         0 => {
@@ -46,7 +46,7 @@ fn begun(store: &Store, steps: usize) {
 }
 
 #[test]
-fn the_next_start_continues_after_any_step_and_the_shard_may_come_back() {
+fn destruction_resumes_at_startup_and_shard_can_be_recreated() {
     for steps in 0..2 {
         let ReceivedSnapshot { node, manifest, .. } = received_by(source());
         let received = incoming_directory(node.directory.path(), manifest.id);
@@ -65,14 +65,14 @@ fn the_next_start_continues_after_any_step_and_the_shard_may_come_back() {
         assert_eq!((found.records, shards), (vec![], vec![OTHER]));
         assert_eq!((found.orphans, found.removed), (vec![], vec![]));
         assert_destroyed(&node.store);
-        assert!(!received.exists(), "what it received goes too");
+        assert!(!received.exists(), "its incoming snapshot is deleted too");
         boot::create_shard(&node.store, &next, &[]).unwrap();
         assert_eq!(boot::load_shard(&node.store, SENDER.node, SHARD).unwrap(), next);
     }
 }
 
 #[test]
-fn a_vault_that_lives_elsewhere_is_deleted_and_no_other() {
+fn delete_released_deletes_only_the_released_vault() {
     let node = source();
     let vaults = || {
         let mut found = Vec::new();

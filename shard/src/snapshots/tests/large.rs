@@ -1,4 +1,4 @@
-//! A large shard in little memory.
+//! Tests that memory use stays bounded for the snapshot of a large shard.
 
 use super::super::install::run;
 use super::*;

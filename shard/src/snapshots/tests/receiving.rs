@@ -1,10 +1,10 @@
-//! Receiving bytes: order, broken connections, restarts, two receivers.
+//! Tests for receiving snapshots: chunk order, broken connections, restarts and competing receivers.
 
 use super::super::files::file_path;
 use super::*;
 
 #[test]
-fn a_broken_transfer_goes_on_where_it_ended_and_so_does_one_over_a_restart() {
+fn receive_resumes_after_disconnect_and_restart() {
     let (_source, outgoing, manifest) = offered();
     let node = Node::added();
     let snapshots = node.snapshots();
@@ -30,7 +30,7 @@ fn a_broken_transfer_goes_on_where_it_ended_and_so_does_one_over_a_restart() {
 }
 
 #[test]
-fn a_prefix_from_before_a_restart_is_believed_only_with_the_whole_file() {
+fn receive_verifies_bytes_from_before_restart() {
     let (_source, outgoing, manifest) = offered();
     let node = Node::added();
     let snapshots = node.snapshots();
@@ -50,7 +50,7 @@ fn a_prefix_from_before_a_restart_is_believed_only_with_the_whole_file() {
     spoil(2);
     let snapshots = node.snapshots();
     let mut staging = snapshots.receive(&manifest).unwrap();
-    // The partial one is detected when it is complete, and is emptied.
+    // Corruption in the partial file is detected when it is complete, and the file is truncated.
     let error = loop {
         let (file, offset) = staging.next().unwrap();
         let bytes = outgoing.read_chunk(manifest.id, file, offset, 5000).unwrap();
@@ -61,7 +61,7 @@ fn a_prefix_from_before_a_restart_is_believed_only_with_the_whole_file() {
     assert!(matches!(error, SnapshotError::FileDigest { file: 2 }), "{error}");
     assert_eq!(staging.next(), Some((2, 0)));
     assert!(transfer(&outgoing, &mut staging, usize::MAX));
-    // The complete one is detected at the end.
+    // Corruption in the complete file is detected by the final verification.
     let error = staging.finish().unwrap_err();
     assert!(matches!(error, SnapshotError::FileDigest { file: 1 }), "{error}");
     let mut staging = snapshots.receive(&manifest).unwrap();
@@ -72,7 +72,7 @@ fn a_prefix_from_before_a_restart_is_believed_only_with_the_whole_file() {
 }
 
 #[test]
-fn bytes_go_exactly_where_they_belong() {
+fn receive_rejects_misplaced_or_invalid_chunks() {
     let (_source, outgoing, manifest) = offered();
     let node = Node::added();
     let snapshots = node.snapshots();
@@ -97,7 +97,7 @@ fn bytes_go_exactly_where_they_belong() {
 }
 
 #[test]
-fn a_newer_receiver_of_the_shard_takes_over() {
+fn newer_receiver_supersedes_older_one() {
     let source = source();
     let outgoing = source.snapshots();
     let (first, second) = (create_small(&source, &outgoing), create_small(&source, &outgoing));
@@ -114,10 +114,10 @@ fn a_newer_receiver_of_the_shard_takes_over() {
     assert!(matches!(error, SnapshotError::Replaced(SHARD)), "{error}");
     assert!(matches!(old.finish().unwrap_err(), SnapshotError::Replaced(SHARD)));
     assert!(transfer(&outgoing, &mut new, usize::MAX));
-    // The same snapshot once more: the earlier receiver is replaced too, its data is kept.
+    // Receiving the same snapshot again also supersedes the earlier receiver, but keeps its data.
     let again = snapshots.receive(&second).unwrap();
     assert!(matches!(new.finish().unwrap_err(), SnapshotError::Replaced(SHARD)));
-    assert!(snapshots.begin_install(&second).is_err(), "nobody verified it");
+    assert!(snapshots.begin_install(&second).is_err(), "it is not verified yet");
     assert_eq!(again.next(), None);
     again.finish().unwrap();
     snapshots.begin_install(&second).unwrap();
@@ -131,7 +131,7 @@ fn a_newer_receiver_of_the_shard_takes_over() {
 }
 
 #[test]
-fn what_cannot_be_gone_on_with_is_removed_at_the_start() {
+fn unresumable_snapshots_are_removed_at_startup() {
     let (_source, outgoing, manifest) = offered();
     let node = Node::added();
     let mut staging = node.snapshots().receive(&manifest).unwrap();

@@ -1,4 +1,4 @@
-//! What was created on one side is installed on the other, byte for byte.
+//! Round-trip tests: a snapshot is created on one node and installed on another.
 
 use ledger_shard_core::command::adopt_vault::{AdoptVault, ReleasedTip};
 use ledger_shard_core::command::release_vault::ReleaseVault;
@@ -16,7 +16,7 @@ fn never() -> AtomicBool {
 }
 
 #[test]
-fn an_installed_snapshot_is_the_source_byte_for_byte() {
+fn installed_snapshot_matches_source_byte_for_byte() {
     let all = received_by(Node::added());
     let files = |family| all.manifest.files.iter().filter(|file| file.family == family).count();
     for family in VAULT_FAMILIES {
@@ -52,8 +52,8 @@ fn state_without_other(store: &Store) -> Vec<(Family, Rows)> {
 }
 
 #[test]
-fn a_replica_far_behind_takes_over_what_is_newer_and_forgets_its_log() {
-    // It has two vaults at old heights, and one that the shard has given up since.
+fn install_on_lagging_replica_replaces_state_and_resets_log() {
+    // The replica has two vaults at old heights, and one that the shard has since released.
     let gone = vault(12, 1);
     let mut old = entries()[..10].to_vec();
     old[0] = entry(6, &[VAULTS.map(create).to_vec(), vec![create(gone)]].concat());
@@ -68,8 +68,8 @@ fn a_replica_far_behind_takes_over_what_is_newer_and_forgets_its_log() {
 }
 
 #[test]
-fn a_vault_that_is_newer_here_stays_as_it_is() {
-    // Another shard owns the first vault here: in a later epoch, in the same one, or in an earlier one.
+fn install_keeps_newer_local_vault() {
+    // Another local shard owns the first vault: in a later epoch, in the same one, or in an earlier one.
     for (epoch, is_kept) in [(2, true), (1, true), (0, false)] {
         let node = Node::added();
         node.apply(OTHER, &[entry(6, &[under_epoch(epoch, &create(VAULTS[0]))])]);
@@ -104,7 +104,7 @@ fn release(node: &Node, vault: VaultRef) -> ReleasedTip {
     ReleasedTip { height, block_hash }
 }
 
-/// The same command of another owner of the vault.
+/// The same command under another ownership epoch.
 fn under_epoch(epoch: u64, command: &[u8]) -> Vec<u8> {
     Command { owner_epoch: OwnerEpoch(epoch), ..Command::decode(command).unwrap() }.encode()
 }
@@ -118,7 +118,7 @@ fn adopt(node: &Node, vault: VaultRef, tip: ReleasedTip) {
 }
 
 #[test]
-fn a_vault_that_another_shard_adopts_after_the_plan_stays_with_it() {
+fn install_keeps_vault_adopted_after_planning() {
     let vault = VAULTS[0];
     for kind in [Kind::Everything, Kind::State] {
         // The snapshot is from before the release, and repairs a replica that has released the vault.
@@ -139,7 +139,7 @@ fn a_vault_that_another_shard_adopts_after_the_plan_stays_with_it() {
 }
 
 #[test]
-fn a_vault_whose_row_is_damaged_stays_with_the_shard_that_adopted_it() {
+fn install_leaves_corrupt_vault_row_to_adopting_shard() {
     let vault = VAULTS[0];
     for kind in [Kind::Everything, Kind::State] {
         let all = received_by(source());
@@ -154,7 +154,7 @@ fn a_vault_whose_row_is_damaged_stays_with_the_shard_that_adopted_it() {
         assert_eq!(install.left_damaged(), [(vault, OTHER)], "{kind:?}");
         run(install, &never()).unwrap();
         assert_eq!(vault_rows_of(&node.store, vault), before, "{kind:?}");
-        // The owner has the vault in memory and goes on.
+        // The owner has the vault cached in memory and continues.
         let seal = under_epoch(2, &command(CommandKind::SealVault, vault, &SealVault.encode()));
         node.apply(OTHER, &[entry(7, &[seal])]);
         let row = stored_row(node, vault);
@@ -163,8 +163,8 @@ fn a_vault_whose_row_is_damaged_stays_with_the_shard_that_adopted_it() {
 }
 
 #[test]
-fn a_vault_that_is_created_during_a_rebuild_survives_an_unreadable_table() {
-    // The snapshot is from before the vault.
+fn vault_created_during_rebuild_survives_unreadable_table() {
+    // The snapshot predates the vault.
     let all = received_by(source());
     let (node, late) = (&all.node, vault(12, 1));
     let created = entry(67, &[create(late)]);
@@ -176,7 +176,7 @@ fn a_vault_that_is_created_during_a_rebuild_survives_an_unreadable_table() {
     run(all.install_as(Kind::State), &never()).unwrap();
     let line = || StoreView::live(&node.store).get(Family::Vaults, &owned_row_key(SHARD, late));
     assert_eq!(line().unwrap(), None, "the shard is as it was before the vault");
-    // Its own log follows.
+    // The shard then replays its log.
     node.apply(SHARD, &[created]);
     assert!(line().unwrap().is_some());
     assert_eq!(state_of(&node.store), before);
@@ -194,7 +194,7 @@ fn vault_rows_of(store: &Store, vault: VaultRef) -> Vec<(Family, Rows)> {
 }
 
 #[test]
-fn a_snapshot_shows_one_moment_and_is_refused_to_unknown_peers() {
+fn create_is_point_in_time_and_rejects_non_members() {
     let (source, snapshots, manifest) = offered();
     assert_eq!(manifest.row.applied_index, 66);
     assert_eq!(SnapshotManifest::decode(&manifest.encode()).unwrap(), manifest);
@@ -213,7 +213,7 @@ fn a_snapshot_shows_one_moment_and_is_refused_to_unknown_peers() {
 }
 
 #[test]
-fn a_replica_whose_vault_has_a_later_owner_here_cuts_no_snapshot_and_is_not_damaged() {
+fn create_fails_without_corruption_if_vault_has_later_owner() {
     let source = source();
     let key = vault_row_key(VAULTS[0]);
     let value = StoreView::live(&source.store).get(Family::Vaults, &key).unwrap().unwrap();
@@ -229,7 +229,7 @@ fn a_replica_whose_vault_has_a_later_owner_here_cuts_no_snapshot_and_is_not_dama
 }
 
 #[test]
-fn a_replica_whose_vault_has_the_row_of_an_earlier_owner_is_damaged() {
+fn create_reports_corruption_if_vault_row_has_earlier_owner() {
     let source = source();
     let vault = VAULTS[0];
     let row = stored_row(&source, vault);
@@ -241,11 +241,11 @@ fn a_replica_whose_vault_has_the_row_of_an_earlier_owner_is_damaged() {
     batch.put(Family::Vaults, &owned_row_key(SHARD, vault), &line.encode());
     batch.write().unwrap();
     let error = source.snapshots().create(&source.store, &wanted(), &never()).unwrap_err();
-    assert!(error.is_damage(), "no entry ends that: {error}");
+    assert!(error.is_damage(), "no log entry can resolve this: {error}");
 }
 
 #[test]
-fn chunks_are_read_while_the_snapshot_is_kept() {
+fn chunks_are_readable_until_release() {
     let (source, snapshots, manifest) = offered();
     let (id, bytes) = (manifest.id, manifest.files[0].bytes);
     assert_eq!(snapshots.outgoing(id), Some(SHARD));
@@ -268,7 +268,7 @@ fn chunks_are_read_while_the_snapshot_is_kept() {
 }
 
 #[test]
-fn a_purged_vault_comes_as_its_row_alone_and_takes_old_rows_away() {
+fn install_of_purged_vault_deletes_its_old_rows() {
     let is_bare = |store: &Store| {
         let state = vault_rows_of(store, VAULTS[0]);
         let row = VaultRow::decode(&state[0].1[0].1).unwrap();

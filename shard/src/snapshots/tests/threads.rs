@@ -1,4 +1,4 @@
-//! The threads: jobs go in, events come out, nothing is left when they stop.
+//! Tests for the snapshot worker threads: jobs, result events and shutdown.
 
 use std::time::{Duration, Instant};
 
@@ -51,12 +51,12 @@ fn installation(manifest: &SnapshotManifest, ready: u64) -> ExclusiveJob {
 fn control(events: &Receiver<Event>) -> Input {
     match events.recv_timeout(PATIENCE) {
         Ok(Event::Control(input)) => input,
-        _ => panic!("no answer in time"),
+        _ => panic!("timed out waiting for an event"),
     }
 }
 
 #[test]
-fn snapshots_and_installs_are_done_and_reported() {
+fn workers_create_install_and_report_snapshots() {
     let source = source();
     let outgoing = source.snapshots();
     let (creators, creator_events) = start(&source, outgoing.clone());
@@ -64,7 +64,7 @@ fn snapshots_and_installs_are_done_and_reported() {
     let Input::SnapshotCreated { shard: SHARD, to, manifest: Some(manifest) } =
         control(&creator_events)
     else {
-        panic!("not cut")
+        panic!("no snapshot was created")
     };
     assert_eq!(to, RECEIVER.replica_id);
     let unknown_peer = Replica { replica_id: ReplicaId(99), node: NodeId(9) };
@@ -88,11 +88,11 @@ fn snapshots_and_installs_are_done_and_reported() {
     creators.release(manifest.id);
     assert_eq!(outgoing.outgoing(manifest.id), None);
     drop((creators, installers));
-    assert!(creator_events.recv_timeout(PATIENCE).is_err(), "nobody is left who could tell");
+    assert!(creator_events.recv_timeout(PATIENCE).is_err(), "all senders are dropped");
 }
 
 #[test]
-fn an_unverified_snapshot_is_never_installed() {
+fn workers_never_install_unverified_snapshot() {
     let (_source, outgoing, manifest) = offered();
     let node = Node::added();
     let snapshots = node.snapshots();
@@ -112,7 +112,7 @@ fn an_unverified_snapshot_is_never_installed() {
 }
 
 #[test]
-fn a_removed_replica_goes_with_its_snapshots_and_no_other_does() {
+fn workers_destroy_only_the_named_replica_and_its_snapshots() {
     let (source, snapshots, manifest) = offered();
     let (workers, _events) = start(&source, snapshots.clone());
     let later = StoppedReplica { replica_id: ReplicaId(99), ..ENDED };
