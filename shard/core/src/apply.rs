@@ -1,10 +1,12 @@
-//! The state machine: committed log entries in, rows and results out.
+//! The replicated state machine: applies committed log entries and produces row writes and results.
 //!
-//! Owns the one rule of apply: entry `i` of shard `g` changes a vault if and only if the vault's row says that `g` owns
-//! it in the entry's epoch and that `i` is not applied to it yet. A vault's committed transactions in one entry form
-//! one block. Also owns the order of work in a batch: decode the entries, load all rows that they read at once, and
-//! execute them vault by vault. Must never read anything but rows and entries: every replica gets the same result from
-//! the same log. Nor may it read a command's body, which it passes to the command's own file.
+//! The ownership rule: entry `i` of shard `g` changes a vault if and only if the vault's row shows that `g` owns it in
+//! the entry's epoch and that `i` has not been applied to it yet. The transactions that one entry commits to a vault
+//! form one block.
+//!
+//! A batch is applied in three steps: decode the entries, load all rows that they read in one multi-get, and execute
+//! them vault by vault. Apply reads only rows and entries, so every replica gets the same result from the same log.
+//! Command bodies are opaque here; each command's module decodes its own.
 
 // A panic here stops every replica of a shard, at every start (decision 0057).
 #![cfg_attr(
@@ -55,22 +57,22 @@ pub use output::{ApplyFault, ApplyOutput, CommandReply, NewBlock, RecordedCheckp
 /// [`Applier::written`].
 pub struct Applier {
     config: ApplyConfig,
-    /// The rows of the shards that were applied.
+    /// Cached rows of the shards that have applied entries.
     shards: BTreeMap<ShardId, ShardRow>,
     cache: VaultCache,
-    /// The last batch's rows are not in the store yet, so the states in memory are ahead of it.
+    /// The last batch has not been written yet, so the in-memory state is ahead of the store.
     is_ahead: bool,
 }
 
 impl Applier {
-    /// A state machine with an empty cache.
+    /// Creates a state machine with an empty cache.
     pub fn new(config: ApplyConfig) -> Applier {
         let cache = VaultCache::new(config.tree_cache_bytes);
         Applier { config, shards: BTreeMap::new(), cache, is_ahead: false }
     }
 
-    /// Applies entries of several shards as one batch, appending to `output`. `view` is the store with every earlier
-    /// batch written. After a fault, call [`Applier::restart`].
+    /// Applies entries of several shards as one batch, appending to `output`. `view` must include the writes of all
+    /// earlier batches. After an error, call [`Applier::restart`].
     pub fn apply(
         &mut self,
         committed: &[CommittedEntries],
@@ -88,7 +90,7 @@ impl Applier {
         view: &dyn StateView,
         output: &mut ApplyOutput,
     ) -> Result<(), ApplyFault> {
-        assert!(!self.is_ahead, "a round begins when the last one's rows are written");
+        assert!(!self.is_ahead, "the previous batch must be written before the next one is applied");
         self.is_ahead = true;
         let mut work = Work::new();
         let mut plans = Vec::with_capacity(committed.len());
@@ -120,12 +122,12 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies every vault's parts, in parallel if there are enough, and collects the output in an order that does not
-    /// depend on the threads.
+    /// Applies the batch to every vault, in parallel if it is large enough, and collects the output in a deterministic
+    /// order.
     #[expect(
         clippy::expect_used,
         clippy::indexing_slicing,
-        reason = "job numbers are those of the slots, and only a panic poisons a lock"
+        reason = "job numbers index the slots, and only a panic poisons a lock"
     )]
     fn run_all(
         &mut self,
@@ -142,7 +144,7 @@ impl Applier {
         let slots: Vec<Mutex<Slot>> =
             work.into_values().map(|work| Mutex::new((work, Ok(None)))).collect();
         let job = |number: usize| {
-            let mut slot = slots[number].lock().expect("a job that panics ends the round");
+            let mut slot = slots[number].lock().expect("a panicking job aborts the batch");
             let (work, outcome) = &mut *slot;
             *outcome = run_vault(&config, work, view);
         };
@@ -152,7 +154,7 @@ impl Applier {
         }
         let mut replies = Vec::new();
         for slot in slots {
-            let (work, outcome) = slot.into_inner().expect("a job that panics ends the round");
+            let (work, outcome) = slot.into_inner().expect("a panicking job aborts the batch");
             let vault = work.batch.vault();
             if let Some(state) = outcome? {
                 self.cache.put(vault, state);
@@ -172,21 +174,21 @@ impl Applier {
         Ok(())
     }
 
-    /// Reports that the batch's rows are in the store. Frees memory above the budget.
+    /// Notifies the applier that the batch has been written, and trims the cache to its budget.
     pub fn written(&mut self) {
-        assert!(self.is_ahead, "a round was applied");
+        assert!(self.is_ahead, "no batch is waiting to be written");
         self.is_ahead = false;
         self.cache.trim();
     }
 
-    /// Resets after a fault or a panic: nothing of the batch was written, and everything is read again.
+    /// Resets after an error or a panic: discards the unwritten batch and all cached state.
     pub fn restart(&mut self) {
         *self = Applier::new(self.config);
     }
 
-    /// Drops a shard and vaults from memory because their rows are replaced by something other than a batch.
+    /// Evicts a shard and vaults from the cache because their rows are being replaced outside of apply.
     pub fn forget(&mut self, shard: ShardId, vaults: &[VaultRef]) {
-        assert!(!self.is_ahead, "nothing of a round is lost");
+        assert!(!self.is_ahead, "cannot evict state while a batch is unwritten");
         self.shards.remove(&shard);
         for &vault in vaults {
             self.cache.take(vault);
@@ -199,14 +201,13 @@ impl Applier {
     }
 }
 
-/// Runs the jobs of a batch, in parallel or not: a job never sees another job of its batch. The state machine itself
-/// starts no thread.
+/// Runs the independent jobs of a batch, possibly in parallel. The state machine itself starts no threads.
 pub trait JobRunner: Sync {
     /// Calls `job` with every number below `count`, once each and in any order, and returns when all are done.
     fn run(&self, count: usize, job: &(dyn Fn(usize) + Sync));
 }
 
-/// Runs the jobs one after the other on the caller's thread.
+/// Runs jobs sequentially on the calling thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SerialRunner;
 
@@ -241,15 +242,15 @@ struct Part {
     /// The entry's index in the batch.
     ordinal: usize,
     shard: ShardId,
-    /// The entry's place in the log and its time.
+    /// The entry's log position and timestamp.
     position: EntryPosition,
     rules: Rules,
-    /// The entry was applied before; only vaults that missed it apply it, and nobody waits for results.
+    /// The entry was already applied. Only vaults that missed it apply it, and results are discarded.
     is_replay: bool,
     commands: Vec<PlannedCommand>,
 }
 
-/// One vault's share of a batch, and its output.
+/// The part of a batch that addresses one vault, and its output.
 struct VaultWork {
     batch: VaultBatch,
     parts: Vec<Part>,
@@ -345,7 +346,7 @@ fn shard_row<'a>(
             let Some(value) = view.get(Family::Vaults, &shard_row_key(shard))? else {
                 return Err(ApplyFault::UnknownShard(shard));
             };
-            let corrupt = |_| ReadFault::Corrupt { what: "a shard row is malformed" };
+            let corrupt = |_| ReadFault::Corrupt { what: "malformed shard row" };
             Ok(place.insert(ShardRow::decode(&value).map_err(corrupt)?))
         }
     }
@@ -372,7 +373,7 @@ fn plan(
         members,
     };
     if *kind != EntryKind::Normal {
-        // Raft computes the new membership before the entry gets here (I8).
+        // Raft computes the new membership before the entry is applied (I8).
         let changed = members.iter().find(|changed| changed.index == index).cloned();
         return changed.map(|one| nothing(Some(one))).ok_or(ApplyFault::Members { shard, index });
     }
@@ -402,7 +403,7 @@ fn plan(
     Ok(PlannedEntry { index, term, time_ns, rules, parts, members: None })
 }
 
-/// Loads all registered rows of the batch, with one multi-get per family.
+/// Loads all registered rows of the batch, with one multi-get per column family.
 fn load_rows(work: &mut Work, view: &dyn StateView) -> Result<(), ApplyFault> {
     let (mut latest, mut sessions) = (Vec::new(), Vec::new());
     for (vault, VaultWork { batch, .. }) in work.iter() {
@@ -415,12 +416,12 @@ fn load_rows(work: &mut Work, view: &dyn StateView) -> Result<(), ApplyFault> {
         batch.slots.fill(&mut latest)?;
         batch.sessions.fill(&mut sessions)?;
     }
-    assert!(latest.next().is_none() && sessions.next().is_none(), "each answer has its row");
+    assert!(latest.next().is_none() && sessions.next().is_none(), "multi-get must return one value per key");
     Ok(())
 }
 
-/// Reads nothing of vaults for which the shard's own table answers all commands: another shard has them now, and damage to
-/// them must not stop this one. False if there are none.
+/// Skips loading vaults whose commands are all decided by the shard's ownership table. These vaults have moved to
+/// another shard, so corruption in them must not stop this one. Returns false if there are none.
 fn leave_out_answered(
     plans: &[(ShardId, Vec<PlannedEntry>)],
     work: &mut Work,
@@ -440,7 +441,7 @@ fn leave_out_answered(
     Ok(!stays.is_empty())
 }
 
-/// The results of commands if the shard's own table decides them all, without a look at the vault.
+/// Returns the results of the commands if the shard's ownership table decides them all without reading the vault.
 fn answers_by_table(
     shard: ShardId,
     vault: VaultRef,
@@ -458,7 +459,7 @@ fn answers_by_table(
 /// Execution of one vault's part of one entry.
 struct PartRun<'a> {
     shard: ShardId,
-    /// The entry's place in the log and its time.
+    /// The entry's log position and timestamp.
     position: EntryPosition,
     rules: Rules,
     limits: SessionLimits,
@@ -491,8 +492,8 @@ impl PartRun<'_> {
         let is_applied =
             |state: &LoadedVault| state.row.owner == self.shard && index <= state.row.applied_index;
         if batch.state().is_some_and(is_applied) {
-            // The vault outlived a rebuild of its shard, whose snapshot may be from before the vault came: then the table
-            // lacks it until here.
+            // The vault survived a rebuild of its shard. If the snapshot predates the vault's arrival, the ownership
+            // table lacks the vault until this entry.
             batch.write_rows_again(&mut output.rows);
             return Ok(());
         }
@@ -520,11 +521,11 @@ impl PartRun<'_> {
         if let Some(block) = block.filter(|block: &BlockBuilder| !block.is_empty()) {
             block.seal(batch, self.limits, self.view, output)?;
         }
-        // Last, so that nothing of this entry is written after it, not even its block.
+        // Erase last, so that no write of this entry follows the erasure, not even its block.
         if batch.is_purged() && !was_purged {
             batch.erase(output);
         }
-        // A released vault stays as its replicas have confirmed it.
+        // A released vault is frozen in the state that its replicas confirmed.
         let is_changeable = |state: &LoadedVault| {
             state.row.owner == self.shard && !(was_released && state.row.is_released)
         };
@@ -534,8 +535,8 @@ impl PartRun<'_> {
         Ok(())
     }
 
-    /// Why a command is refused for this vault: the owner check of the one rule. The shard's own table answers first,
-    /// because the vault's row may already be that of a later owner.
+    /// Checks the ownership rule and returns the rejection, if any. The shard's ownership table takes precedence,
+    /// because the vault's row may already belong to a later owner.
     fn refusal(
         &self,
         batch: &VaultBatch,
@@ -552,7 +553,7 @@ impl PartRun<'_> {
         let row = batch.state().map(|state| &state.row);
         let Some(line) = batch.owned_row(self.shard, self.view)? else {
             return match row {
-                // Another shard made it.
+                // Another shard created the vault.
                 Some(_) => wrong_shard(None),
                 None => Ok((!scope.missing).then_some(CommandResult::UnknownVault)),
             };
@@ -561,8 +562,8 @@ impl PartRun<'_> {
             return Ok(Some(refusal));
         }
         match row {
-            None => Err(ReadFault::Corrupt { what: "an owned vault has no row" }.into()),
-            // A snapshot of a later owner came first.
+            None => Err(ReadFault::Corrupt { what: "owned vault has no row" }.into()),
+            // A snapshot from a later owner has already been installed.
             Some(row) if row.owner != self.shard => wrong_shard(Some(row.owner_epoch)),
             Some(row) => {
                 let is_refused = row.status.is_deleted() && !scope.deleted;

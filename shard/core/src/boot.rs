@@ -1,6 +1,6 @@
-//! From a shard's rows to the record that its replica starts from, and the rows of a new shard.
+//! Loads a replica's startup state from a shard's rows, and builds the initial rows of a new shard.
 //!
-//! Owns the checks on a shard's rows before its replica may start. Must never repair: inconsistent rows are a typed
+//! The rows are validated before the replica may start. Nothing is repaired here: inconsistent rows produce a typed
 //! error.
 
 mod damaged;
@@ -28,13 +28,13 @@ pub use damaged::{
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum ShardRowsError {
-    /// The shard's rows contradict each other.
+    /// The shard's rows are inconsistent.
     #[error("shard {shard}: {detail}")]
     Corrupt { shard: ShardId, detail: String },
-    /// A row of the shard is not in its format.
+    /// A row of the shard is malformed.
     #[error("shard {shard}: {source}")]
     Row { shard: ShardId, source: DecodeError },
-    #[error("replica {replica_id} of shard {shard} has left the shard")]
+    #[error("replica {replica_id} has been removed from shard {shard}")]
     Removed { shard: ShardId, replica_id: ReplicaId },
     /// Rows could not be read.
     #[error(transparent)]
@@ -56,7 +56,7 @@ pub fn first_rows(record: &ReplicaBoot) -> Vec<RowWrite> {
         conf_state: record.conf_state.clone(),
         replicas: record.replicas.clone(),
     };
-    // A shard can be idle from the start, and its log damaged before its first election.
+    // A shard can be quiesced from the start, so its log may be corrupted before its first election.
     let promise = PromiseRow { term: record.hard_state.term, lost_term: 0 };
     let put = |family, key, value| RowWrite { family, key, value: Some(value) };
     vec![
@@ -126,10 +126,10 @@ impl ShardHead {
         let corrupt = |detail: String| Err(ShardRowsError::Corrupt { shard, detail });
         if applied < local.truncated_index || applied > *last_index {
             let first = self.first_index();
-            return corrupt(format!("applied {applied}, but the log is {first}..={last_index}"));
+            return corrupt(format!("applied index {applied} is outside the log range {first}..={last_index}"));
         }
         if commit > *last_index {
-            return corrupt(format!("commit {commit} is beyond the log's {last_index}"));
+            return corrupt(format!("commit index {commit} is beyond the last log index {last_index}"));
         }
         let replica_id = local.replica_id;
         let is_here = |one: &Replica| one.replica_id == replica_id && one.node == node;
@@ -139,7 +139,7 @@ impl ShardHead {
         if !row.replicas.iter().any(|one| one.node == node) {
             return Err(ShardRowsError::Removed { shard, replica_id });
         }
-        corrupt(format!("its table does not place replica {replica_id} on node {node}"))
+        corrupt(format!("membership does not list replica {replica_id} on node {node}"))
     }
 
     /// Index of the first entry that the log has or will have.
@@ -171,7 +171,8 @@ impl ShardHead {
         (self, hard_state, local)
     }
 
-    /// The status of the shard as a replica that does not run. `log_bytes` is the approximate size of its whole log.
+    /// Returns the status of the shard's replica while it is not running. `log_bytes` is the approximate size of its
+    /// whole log.
     pub fn into_status(self, log_bytes: u64) -> ReplicaStatus {
         let first_index = self.first_index();
         let ShardHead { shard, row, local, hard_state, last_index } = self;
@@ -209,7 +210,7 @@ impl ShardHead {
         let terms = std::iter::once(local.truncated_term).chain(term_runs.iter().map(|run| run.1));
         let terms: Vec<u64> = terms.chain([hard_state.term]).collect();
         if !terms.is_sorted() {
-            let detail = format!("its terms go back: {terms:?}");
+            let detail = format!("log terms are not monotonic: {terms:?}");
             return Err(ShardRowsError::Corrupt { shard, detail });
         }
         Ok(ReplicaBoot {
@@ -228,7 +229,7 @@ impl ShardHead {
     }
 }
 
-/// The status of a replica whose Raft state is unreadable. It does not run, and nothing is read here.
+/// Returns the status of a stopped replica whose Raft state is unreadable. Reads nothing.
 pub fn unreadable_status(shard: ShardId) -> ReplicaStatus {
     let (row, local) = (ShardRow::default(), LocalState::default());
     let hard_state = HardState::default();
@@ -308,12 +309,12 @@ fn push_run(runs: &mut Vec<(u64, u64)>, index: u64, term: u64) {
     }
 }
 
-/// The row with a shard's applied index and its members. Errors if there is none.
+/// Reads the row with a shard's applied index and membership. Fails if it is missing.
 pub fn shard_row(view: &impl StateView, shard: ShardId) -> Result<ShardRow, ShardRowsError> {
     required(view, shard, Family::Vaults, &shard_row_key(shard), ShardRow::decode)
 }
 
-/// What Raft has stored about a shard besides its log.
+/// Reads a shard's Raft state, excluding the log.
 fn raft_state(
     view: &impl StateView,
     shard: ShardId,
@@ -331,7 +332,7 @@ fn required<T>(
     decode: fn(&[u8]) -> Result<T, DecodeError>,
 ) -> Result<T, ShardRowsError> {
     let Some(value) = view.get(family, key)? else {
-        let detail = format!("a row of the {} family is missing", family.name());
+        let detail = format!("required row is missing from the {} column family", family.name());
         return Err(ShardRowsError::Corrupt { shard, detail });
     };
     decode(&value).map_err(|source| ShardRowsError::Row { shard, source })

@@ -1,10 +1,11 @@
-//! The current time according to the clocks of several nodes, so that no single wrong clock decides.
+//! Cluster time: the current time as agreed by a majority of node clocks, so that one faulty clock cannot decide it.
 //!
-//! Owns the newest measurement of each other node's clock, the time that a majority agrees on, and whether this node's
-//! own clock is wrong. Must never read a clock, nor trust a single one while others can be asked.
+//! The node keeps the latest measurement of each peer's clock, derives the majority time from them, and detects when
+//! its own clock is skewed. It never trusts a single clock while peers are available. Clock readings are passed in by
+//! the caller.
 //!
-//! A clock is kept as its offset from this node's *monotonic* clock, which does not jump. A wall clock that jumps, on
-//! this node or another, is therefore noticed at once and not only with the next message.
+//! Each clock is stored as an offset from the local *monotonic* clock, which does not jump. A wall clock jump, on this
+//! node or a peer, is therefore detected immediately instead of with the next message.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use ledger_types::NodeId;
 
 use crate::effects::Now;
 
-/// Most nodes whose clocks are kept.
+/// Maximum number of peer clocks to track.
 const NODES_MAX: usize = 64;
 /// Maximum age of a measurement used to decide whether this node's own clock is wrong.
 const FRESH_MS: u64 = 5_000;
@@ -21,13 +22,13 @@ const FRESH_MS: u64 = 5_000;
 const KNOWN_MS: u64 = 60_000;
 /// A less exact measurement replaces a more exact one after this time.
 const EXACT_MS: u64 = 1_000;
-/// This node's own time is used if it is within this distance of the majority's, so that time advances evenly.
+/// The local time is used if it is within this distance of the majority time, so that time advances smoothly.
 const OWN_DISTANCE_MAX_NS: i128 = 500_000_000;
-/// Clocks that are further apart do not agree on a time.
+/// Maximum spread between clocks that count as agreeing.
 const SPREAD_MAX_NS: i128 = 10_000_000_000;
 const MILLISECOND_NS: i128 = 1_000_000;
 
-/// The number of members while a node does not know its shards yet. No majority is large enough, so nothing is agreed on.
+/// Member count used until the node knows its shards. No majority can reach it, so no time counts as agreed.
 pub const MEMBERS_UNKNOWN: usize = usize::MAX;
 
 /// A node's clock as measured by one message exchange.
@@ -35,7 +36,7 @@ pub const MEMBERS_UNKNOWN: usize = usize::MAX;
 struct Measurement {
     /// The node's wall clock minus this node's monotonic one.
     offset_ns: i128,
-    /// The possible error: half the round trip.
+    /// Measurement uncertainty: half the round-trip time.
     error_ns: i128,
     at_ms: u64,
 }
@@ -43,7 +44,7 @@ struct Measurement {
 /// The clocks of this node and its peers.
 #[derive(Clone, Debug)]
 pub struct ClusterClock {
-    /// Nodes of which a majority must have answered.
+    /// Number of nodes of which a majority must have been measured.
     members: usize,
     measured: BTreeMap<NodeId, Measurement>,
     /// The last time that a majority agreed on, as an offset from the monotonic clock.
@@ -52,13 +53,13 @@ pub struct ClusterClock {
 }
 
 impl ClusterClock {
-    /// Starts without measurements. `members` is the number of nodes that keep each shard, or [`MEMBERS_UNKNOWN`].
+    /// Creates a clock without measurements. `members` is the number of replicas per shard, or [`MEMBERS_UNKNOWN`].
     pub fn new(members: usize) -> ClusterClock {
         let (measured, agreed_offset_ns) = (BTreeMap::new(), None);
         ClusterClock { members, measured, agreed_offset_ns, is_off: false }
     }
 
-    /// Changes the number of nodes that keep each shard.
+    /// Sets the number of replicas per shard.
     pub fn set_members(&mut self, members: usize) {
         self.members = members;
     }
@@ -81,22 +82,26 @@ impl ClusterClock {
         }
     }
 
-    /// Drops the clocks of nodes that left the cluster. A node that came back under another number must not count twice.
+    /// Drops the clocks of nodes that left the cluster. A machine that rejoined with a new node ID must not count
+    /// twice.
     pub fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.measured.retain(|node, _| is_member(*node));
     }
 
-    /// By how many nanoseconds the clock of each recently measured node is ahead of this one's.
+    /// Returns the skew of each recently measured peer in nanoseconds. Positive means ahead of the local clock.
     pub fn skews_ns(&self, now: Now) -> Vec<(NodeId, i128)> {
         let own = offset(now.wall_ns, now.monotonic_ms);
         let fresh = self.heard_within(FRESH_MS, now);
         fresh.map(|(node, one)| (node, one.offset_ns - own)).collect()
     }
 
-    /// Checks again whether this node's clock is wrong: it is if more than half of the recently measured nodes, itself
-    /// included, certainly differ by over `max_ns`. Once wrong, half of that is the limit. The result stays without
-    /// measurements, and while as many clocks differ as agree: this node may hear of one other only, which leads everything.
-    /// With two nodes it is impossible to say which is wrong, so neither is.
+    /// Re-evaluates whether the local clock is skewed. It is if more than half of the recently measured nodes, counting
+    /// this one, certainly differ from it by more than `max_ns`. While it is skewed, the threshold is halved
+    /// (hysteresis).
+    ///
+    /// The previous result is kept if there are no measurements or if there is a tie: this node may be in contact with
+    /// only one peer, which leads all shards. With two nodes it is impossible to tell which clock is wrong, so neither
+    /// is marked.
     pub fn evaluate(&mut self, max_ns: u64, now: Now) -> bool {
         let own = offset(now.wall_ns, now.monotonic_ms);
         let limit = if self.is_off { max_ns / 2 } else { max_ns };
@@ -115,22 +120,23 @@ impl ClusterClock {
         self.is_off
     }
 
-    /// The last result: true if this node's clock is wrong.
+    /// True if the last evaluation found the local clock skewed.
     pub fn is_off(&self) -> bool {
         self.is_off
     }
 
-    /// The time in Unix nanoseconds, for what cannot be undone: `None` unless a majority of clocks agrees on it and this
-    /// node's own clock, which shows `own`, is right.
+    /// Returns the time in Unix nanoseconds for irreversible actions. `None` unless a majority of clocks agrees and the
+    /// local clock, which reads `own`, is not skewed.
     pub fn agreed_ns(&mut self, own: Now) -> Option<u64> {
         let now = self.time(own);
         (now.is_agreed && !self.is_off).then_some(now.wall_ns)
     }
 
-    /// The time by the clocks of a majority: `own`, the reading of this node's clocks, unless they contradict it.
-    /// `is_agreed` is false while too few nodes were measured or no majority agrees. Then the clock nearest to the last
-    /// agreed time is used; if there was none, the earliest time that can be true. `is_guess` is true while there was none
-    /// and too few nodes were measured: all of those may be wrong.
+    /// Returns the cluster time: `own`, the local reading, unless a majority of clocks contradicts it.
+    ///
+    /// `is_agreed` is false while too few nodes have been measured or no majority agrees. In that case the clock
+    /// nearest to the last agreed time is used or, if there was none, the earliest plausible time. `is_guess` is true
+    /// if no time was ever agreed and too few nodes have been measured, since all of them may be wrong.
     pub fn time(&mut self, own: Now) -> Now {
         let own_offset = offset(own.wall_ns, own.monotonic_ms);
         let clocks = self.clocks(own_offset, own);
@@ -147,7 +153,7 @@ impl ClusterClock {
             (_, Some(agreed)) => {
                 let offsets = clocks.iter().map(|(low, high)| low + (high - low) / 2);
                 let nearest = offsets.min_by_key(|offset| offset.abs_diff(agreed));
-                // If none is near, only the monotonic clock continues.
+                // If no clock is near, extrapolate the last agreed time with the monotonic clock.
                 let is_near = |offset: &i128| (offset - agreed).abs() <= SPREAD_MAX_NS;
                 nearest.filter(is_near).unwrap_or(agreed)
             }
@@ -194,12 +200,12 @@ fn majority(clocks: &[(i128, i128)], count: usize) -> Option<(i128, i128)> {
     reached.sort_unstable_by(|left, right| right.cmp(left));
     not_passed.sort_unstable();
     let (earliest, latest) = (*reached.get(count - 1)?, *not_passed.get(count - 1)?);
-    assert!(earliest <= latest, "two majorities have a clock in common");
+    assert!(earliest <= latest, "any two majorities intersect");
     Some((earliest, latest))
 }
 
-/// True if `count` clocks agree on the time in `range`, which [`majority`] returned. That it is exact does not show it: if
-/// three clocks all differ, it is the time of the one in the middle, and neither of the others agrees.
+/// True if `count` clocks agree on the time in `range`, as returned by [`majority`]. A narrow range is not enough: if
+/// three clocks all differ, the range is that of the median, and neither of the others agrees.
 fn agree(clocks: &[(i128, i128)], count: usize, range: (i128, i128)) -> bool {
     let (earliest, latest) = range;
     let near = clocks
@@ -264,13 +270,13 @@ mod tests {
     }
 
     #[test]
-    fn one_wrong_clock_decides_nothing_whosever_it_is() {
+    fn cluster_time_ignores_one_faulty_clock() {
         for wrong in [2 * HOUR_MS, YEARS_MS, -2 * HOUR_MS, -YEARS_MS] {
             let mut clock = heard(3, &[0, 0]);
             assert!(is_true(&mut clock, 1_000, 0));
             assert!(is_true(&mut clock, 1_001, wrong), "its own clock jumps by {wrong}");
             assert!(is_true(&mut clock, 1_002, 0), "and back");
-            assert!(is_true(&mut heard(3, &[0, wrong]), 1_000, 0), "another's is wrong");
+            assert!(is_true(&mut heard(3, &[0, wrong]), 1_000, 0), "a peer's clock is wrong");
             assert!(is_true(&mut heard(5, &[0, wrong, 0, 0]), 1_000, wrong), "two of five are");
             // The third of three is down: the agreed time continues.
             let mut clock = heard(3, &[0]);
@@ -284,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_time_is_the_earliest_that_can_be_true_and_not_agreed_on() {
+    fn cluster_time_without_majority_is_earliest_and_not_agreed() {
         let day_ms = 24 * HOUR_MS;
         // After a start, one other node of three was measured.
         assert_eq!(reported(&mut heard(3, &[40 * day_ms]), 1_000, 0), (0, false));
@@ -316,27 +322,27 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_a_guess_until_a_majority_was_heard() {
-        // Two of five are wrong alike, and one of them has heard only the other since its start.
+    fn cluster_time_is_estimate_until_majority_is_measured() {
+        // Two of five clocks have the same skew, and one of them has measured only the other since it started.
         let mut clock = heard(5, &[YEARS_MS]);
         let is_guess = |clock: &mut ClusterClock, ms| clock.time(at(ms, YEARS_MS)).is_guess;
         assert!(is_guess(&mut clock, 1_000));
         note(&mut clock, &[YEARS_MS, 0], 2, 1_100);
         assert!(!is_guess(&mut clock, 1_100), "one of three is right");
-        assert!(reported(&mut clock, 1_100, YEARS_MS).0 <= 5, "and the time is not after its");
+        assert!(reported(&mut clock, 1_100, YEARS_MS).0 <= 5, "the time is not later than the correct clock's");
         note(&mut clock, &[YEARS_MS, 0, 0, 0], 2, 1_200);
         assert!(is_true(&mut clock, 1_200, YEARS_MS));
         let later = 1_201 + KNOWN_MS;
-        assert!(!is_guess(&mut clock, later), "the agreed time goes on while nobody is heard");
+        assert!(!is_guess(&mut clock, later), "the agreed time advances without new measurements");
         assert!(is_guess(&mut heard(MEMBERS_UNKNOWN, &[0, 0, 0, 0]), 1_000));
-        assert!(!is_guess(&mut heard(1, &[]), 1_000), "a node alone has nobody to ask");
+        assert!(!is_guess(&mut heard(1, &[]), 1_000), "a single node is its own majority");
     }
 
     #[test]
-    fn the_clock_in_the_middle_is_not_what_a_majority_agrees_on() {
+    fn cluster_time_does_not_treat_median_as_agreed() {
         let mut clock = heard(3, &[HOUR_MS, YEARS_MS]);
         assert!(!reported(&mut clock, 1_000, 0).1, "all three differ");
-        assert_eq!(clock.agreed_ns(at(1_000, 0)), None, "so nothing ends for good");
+        assert_eq!(clock.agreed_ns(at(1_000, 0)), None, "irreversible actions must wait");
         // The node gets a larger shard: two of its five clocks are wrong, and none of them was agreed on before.
         clock.set_members(5);
         note(&mut clock, &[HOUR_MS, YEARS_MS, 0], 2, 1_100);
@@ -346,8 +352,8 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_replaced_does_not_count_twice() {
-        // The same machine under three numbers, and one good peer.
+    fn replaced_node_does_not_count_twice() {
+        // The same machine under three node IDs, and one healthy peer.
         let mut clock = heard(3, &[HOUR_MS, HOUR_MS, HOUR_MS, 0]);
         assert!(!is_true(&mut clock.clone(), 1_000, 0));
         clock.retain(|node| node.0 >= 3);
@@ -361,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_is_wrong_if_most_nodes_say_so() {
+    fn skew_is_detected_when_majority_disagrees() {
         assert!(!is_off(&[], 2), "a node alone");
         assert!(!is_off(&[9_000], 2), "one of two is wrong, and nobody knows which");
         assert!(!is_off(&[0, 9_000], 2), "the other one is");
@@ -379,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_result_stays_while_nobody_is_heard_and_ends_well_inside_the_limit() {
+    fn skew_verdict_persists_without_measurements_and_has_hysteresis() {
         let mut clock = heard(3, &[9_000, 9_000]);
         assert!(clock.evaluate(MAX_NS, at(1_000, 0)) && clock.is_off());
         let later = at(61_000, 0);
@@ -395,14 +401,14 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_is_not_right_because_only_one_node_is_still_heard() {
+    fn skew_verdict_persists_with_only_one_peer_measured() {
         let mut clock = heard(3, &[9_000, 9_000]);
         assert!(clock.evaluate(MAX_NS, at(1_000, 0)));
-        // The other one leads nothing, so this node has nothing to tell it.
+        // The other peer leads no shard, so this node sends it no messages.
         note(&mut clock, &[9_000], 2, 61_000);
         assert!(clock.evaluate(MAX_NS, at(61_000, 0)));
         note(&mut clock, &[0], 2, 62_001);
-        assert!(!clock.evaluate(MAX_NS, at(62_001, 0)), "it was set right");
+        assert!(!clock.evaluate(MAX_NS, at(62_001, 0)), "the clock was corrected");
         note(&mut clock, &[9_000], 2, 63_002);
         assert!(
             !clock.evaluate(MAX_NS, at(63_002, 0)),
@@ -411,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exact_measurement_is_kept_for_a_moment() {
+    fn precise_measurement_briefly_outranks_newer_imprecise_one() {
         let mut clock = heard(3, &[10]);
         let skew = |clock: &ClusterClock, now| clock.skews_ns(at(now, 0))[0].1 / MILLISECOND_NS;
         note(&mut clock, &[70], 200, 1_000);
@@ -427,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_time_do_no_harm() {
+    fn extreme_clock_values_do_not_panic() {
         let mut clock = ClusterClock::new(3);
         for wall_ns in [1, u64::MAX] {
             for round_trip_ns in [0, u64::MAX] {

@@ -1,9 +1,8 @@
-//! The commands of the replicated log: each in a file of its own.
+//! Commands of the replicated log: the table of command kinds and the trait that each implements.
 //!
-//! Owns the table of all kinds, what each kind defines, and the rule of what may enter a
-//! log: only what this build can decode completely. A committed entry that apply cannot decode stops every replica of
-//! its shard at every start, so it must never be proposed. Must never own the order in which entries, vaults and blocks
-//! are processed: [`crate::apply`] does.
+//! Each command has its own module. Only data that this build can fully decode may enter a log: a committed entry that
+//! apply cannot decode stops every replica of its shard at every start, so it must never be proposed. The order in
+//! which entries, vaults and blocks are processed is defined by [`crate::apply`].
 
 // A panic here stops every replica of a shard, at every start (decision 0057).
 #![cfg_attr(
@@ -48,17 +47,17 @@ pub use result::{
 };
 pub use write::WriteCommand;
 
-/// A kind of command. Beside this it has `encode` and `decode` for its body, which other crates use too: `decode`
-/// errors on anything that must not enter the log, and on bytes left over.
+/// A kind of replicated command. Each also has public `encode` and `decode` methods for its body. `decode` rejects
+/// anything that must not enter the log, including trailing bytes.
 pub(crate) trait ReplicatedCommand: Sized {
     /// The vaults that accept it.
     const SCOPE: Scope;
 
-    /// The lowest feature level at which it may be proposed. For a new kind, the level that was introduced with it: builds
-    /// without the kind stop at it.
+    /// The lowest feature level at which the command may be proposed. A new kind uses the level introduced with it, at
+    /// which builds that lack the kind stop.
     const FIRST_LEVEL: u16 = 1;
 
-    /// The command between the decoding of its entry and its apply.
+    /// The decoded form of the command, held between decoding and apply.
     type Prepared;
 
     /// The lowest feature level at which a command with this body may be proposed, if some need a higher one.
@@ -66,12 +65,12 @@ pub(crate) trait ReplicatedCommand: Sized {
         Self::FIRST_LEVEL
     }
 
-    /// True if it adds lasting data and so needs free disk space on the shard's voters.
+    /// True if the command adds persistent data and therefore needs free disk space on the shard's voters.
     fn adds_data(&self) -> bool {
         false
     }
 
-    /// State operations that it executes, if it can tell. Otherwise its cost is estimated from its size.
+    /// Number of state operations that the command executes, if known. Otherwise its cost is estimated from its size.
     fn operation_count(&self) -> Option<usize> {
         None
     }
@@ -80,8 +79,8 @@ pub(crate) trait ReplicatedCommand: Sized {
     /// loads those of all commands at once.
     fn prepare(body: &[u8], batch: &mut VaultBatch) -> Result<Self::Prepared, DecodeError>;
 
-    /// The result if the vault's line in the shard's own table decides it: most commands are refused once the vault has
-    /// gone to another shard, or came back from one. Then nothing may change.
+    /// Returns the result if the shard's ownership table decides it, in which case nothing may change. Most commands
+    /// are rejected once the vault has moved to another shard or back from one.
     fn answer_by_line(
         _command: &Self::Prepared,
         line: OwnedRow,
@@ -91,8 +90,8 @@ pub(crate) trait ReplicatedCommand: Sized {
         is_refused.then_some(CommandResult::WrongShard { owner_epoch: Some(line.owner_epoch) })
     }
 
-    /// Changes the vault. Must use nothing but the state and the log, so that every replica does the same. An error
-    /// stops the replica; everything that a proposer can cause is a result.
+    /// Applies the command. Must depend only on the state and the log, so that all replicas agree. An error stops the
+    /// replica, so anything that a proposer can cause must be reported as a result instead.
     fn apply(
         command: Self::Prepared,
         context: &mut CommandContext<'_>,
@@ -103,12 +102,12 @@ pub(crate) trait ReplicatedCommand: Sized {
 macro_rules! body_without_fields {
     ($command:ident, $field:literal) => {
         impl $command {
-            /// The body's bytes.
+            /// Encodes the body.
             pub fn encode(&self) -> Vec<u8> {
                 vec![1]
             }
 
-            /// Reads a body. Errors on an unknown version or bytes left over.
+            /// Decodes a body. Fails on an unknown version or trailing bytes.
             pub fn decode(body: &[u8]) -> Result<$command, DecodeError> {
                 ledger_proof::Reader::versioned(body, 1, $field)?.finish().map(|()| $command)
             }
@@ -121,7 +120,7 @@ pub(crate) use body_without_fields;
 /// The vaults that accept a command. Only the leader of a vault's shard can propose it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Scope {
-    /// Vaults of all namespaces but the first, which is the system's.
+    /// Vaults of all namespaces except the system namespace.
     pub data: bool,
     /// `_system`, in its own shard.
     pub system: bool,
@@ -129,12 +128,12 @@ pub(crate) struct Scope {
     pub missing: bool,
     /// The vault may be deleted.
     pub deleted: bool,
-    /// It changes which shard owns the vault, and checks the owner itself.
+    /// The command changes the vault's owner and does its own ownership check.
     pub changes_owner: bool,
 }
 
 impl Scope {
-    /// Every vault with data of clients, from its creation to its deletion.
+    /// Any client vault, from its creation until its deletion.
     pub(crate) const DATA: Scope =
         Scope { data: true, system: false, missing: false, deleted: false, changes_owner: false };
 
@@ -148,9 +147,9 @@ impl Scope {
     }
 }
 
-/// What a command gets when it is applied: its place in the log, and its vault as the commands before it left it.
+/// The context in which a command is applied: its log position and the vault's state after the preceding commands.
 pub(crate) struct CommandContext<'a> {
-    /// The entry's place in the log and its time.
+    /// The entry's log position and timestamp.
     pub entry: EntryPosition,
     pub rules: Rules,
     /// The command's index in the entry.
@@ -160,11 +159,11 @@ pub(crate) struct CommandContext<'a> {
     pub batch: &'a mut VaultBatch,
     /// The block that the entry adds to the vault, if a command has started one.
     pub block: &'a mut Option<BlockBuilder>,
-    /// Which idempotency keys the vault keeps.
+    /// Retention limits for idempotency keys.
     pub limits: SessionLimits,
-    /// The vault's output of the batch.
+    /// This vault's part of the batch output.
     pub output: &'a mut ApplyOutput,
-    /// The store with every earlier batch written.
+    /// View of the store, including the writes of all earlier batches.
     pub view: &'a dyn StateView,
 }
 
@@ -177,8 +176,8 @@ impl CommandContext<'_> {
     }
 }
 
-/// Defines the kinds of commands from rows `number => kind(type)`. The types are [`ReplicatedCommand`]s, and are called
-/// directly: writes take this path. A new command gets a number that was never used.
+/// Defines the command kinds from rows `number => kind(type)`. The types are [`ReplicatedCommand`]s and are dispatched
+/// statically, because this is the write path. A new command must get a number that has never been used.
 macro_rules! command_table {
     ($($(#[$doc:meta])* $code:literal => $kind:ident($command:ty),)+) => {
         /// The kind of a command. The numbers are in the log and never change meaning.
@@ -239,7 +238,7 @@ macro_rules! command_table {
                 }
             }
 
-            /// The result if the vault's line in the shard's table decides it.
+            /// Returns the result if the shard's ownership table decides it.
             pub(crate) fn answer_by_line(
                 &self,
                 line: OwnedRow,
@@ -267,25 +266,25 @@ macro_rules! command_table {
 command_table! {
     /// A client's transaction on one vault.
     1 => Write(WriteCommand),
-    /// The first block of a vault.
+    /// Creates a vault's genesis block.
     2 => InitVault(init_vault::InitVault),
-    /// A change of `_system`; shard 0 only.
+    /// Changes `_system`; shard 0 only.
     3 => System(system::SystemCommand),
-    /// A signed checkpoint of a vault's log.
+    /// Records a signed checkpoint of a vault's log.
     4 => RecordCheckpoint(record_checkpoint::RecordCheckpoint),
     /// Seals a deleted vault.
     6 => SealVault(seal_vault::SealVault),
     /// Removes the data of a deleted vault.
     7 => PurgeVault(purge_vault::PurgeVault),
-    /// Releases a vault that is to get another owner.
+    /// Releases a vault for an ownership transfer.
     8 => ReleaseVault(release_vault::ReleaseVault),
     /// Makes the shard the owner of a released vault.
     9 => AdoptVault(adopt_vault::AdoptVault),
     /// Changes how many blocks of a vault stay readable.
     16 => SetRetention(set_retention::SetRetention),
-    /// Blocks of a snapshot for a vault that is being restored.
+    /// Appends blocks from a snapshot to a vault that is being restored.
     17 => RestoreBlocks(restore_blocks::RestoreBlocks),
-    /// The end of a vault's restore.
+    /// Completes a vault's restore.
     18 => FinishRestore(finish_restore::FinishRestore),
 }
 
@@ -304,26 +303,26 @@ pub fn check_entry_data(data: &[u8], known_level: u16) -> Result<(), DecodeError
         return Err(DecodeError::UnknownValue { field, value });
     }
     if entry.time_ns > TIME_NS_MAX {
-        let rule = "is later than any clock tells";
+        let rule = "is beyond the year 2262";
         return Err(DecodeError::Invalid { field: "entry time", rule });
     }
     for command in &entry.commands {
         if check_command(command)?.first_level > entry.feature_level {
-            let rule = "is not known at the feature level of its entry";
+            let rule = "requires a higher feature level than its entry has";
             return Err(DecodeError::Invalid { field: "command", rule });
         }
     }
     Ok(())
 }
 
-/// What a command tells about itself once it is decoded.
+/// Properties of a successfully decoded command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CheckedCommand {
-    /// Its kind.
+    /// The command's kind.
     pub kind: CommandKind,
     /// The vault it changes.
     pub vault: VaultRef,
-    /// It adds lasting data and so needs free disk space on the shard's voters.
+    /// The command adds persistent data and therefore needs free disk space on the shard's voters.
     pub adds_data: bool,
     /// The lowest feature level of a cluster in which it may be proposed.
     pub first_level: u16,

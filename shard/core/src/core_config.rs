@@ -1,6 +1,6 @@
-//! Settings of a node's shards: of their consensus and of the state machine.
+//! Configuration of a node's shards, for consensus and for the state machine, with defaults.
 //!
-//! Owns their meaning and defaults. Must never read them from anywhere.
+//! The values are supplied by the caller; this crate reads no files or environment.
 
 use ledger_types::ShardId;
 
@@ -12,7 +12,7 @@ use crate::lease::{LEASE_MS, VOTE_EMBARGO_MS};
 pub struct CoreConfig {
     /// Milliseconds between ticks.
     pub tick_ms: u64,
-    /// Ticks without a message from the leader before an election; the timeout is drawn up to twice this.
+    /// Election timeout in ticks. The effective timeout is randomized between this and twice this.
     pub election_ticks: usize,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
@@ -20,23 +20,23 @@ pub struct CoreConfig {
     pub lease_ms: u64,
     /// [`VOTE_EMBARGO_MS`], even with `lease_ms` 0: other nodes' leases rely on it. Only the simulator changes it.
     pub vote_embargo_ms: u64,
-    /// The shard whose followers hear of every commit at once. Those of other shards hear of it with the next entries
-    /// or heartbeat, which saves a message for each entry.
+    /// The shard whose followers are notified of every commit immediately. In other shards the commit index is
+    /// piggybacked on the next append or heartbeat, which saves a message per entry.
     pub prompt_shard: Option<ShardId>,
     /// Ticks between attempts to transfer leadership to a shard's preferred voter.
     pub spread_ticks: u32,
     /// Idle ticks after which a shard other than `_system` quiesces; `None` for never.
     pub quiesce_ticks: Option<u32>,
-    /// Most quiesced replicas that are woken in one tick because a node has failed or returned.
+    /// Maximum number of quiesced replicas woken per tick after a node fails or returns.
     pub wakes_per_tick: usize,
-    /// Bytes of entries in one append message.
+    /// Maximum bytes of entries in one append message.
     pub max_message_bytes: u64,
-    /// Unacknowledged append messages to one follower.
+    /// Maximum number of unacknowledged append messages to one follower.
     pub max_inflight_messages: usize,
-    /// Bytes of a shard's uncommitted entries above which proposals are refused.
+    /// Bytes of a shard's uncommitted entries above which proposals are rejected.
     pub max_uncommitted_bytes: u64,
-    /// Bytes of committed entries passed to apply at once. No request of the shard is answered before all of them are
-    /// applied, and a key that is not cached may cost a hundred microseconds.
+    /// Maximum bytes of committed entries passed to apply at once. The shard responds to no request until all of them
+    /// are applied, and an uncached key may cost a hundred microseconds.
     pub max_committed_bytes_per_ready: u64,
     /// Bytes of commands batched into one entry; a larger single command gets its own entry.
     pub max_entry_bytes: usize,
@@ -52,7 +52,7 @@ pub struct CoreConfig {
     pub known_level: u16,
     /// Different on every start of every node: seeds election timeouts and read contexts.
     pub seed: u64,
-    /// How often this node has started. Peers detect a restart by it.
+    /// Number of times this node has started. Peers use it to detect restarts.
     pub boot_counter: u64,
 }
 
@@ -96,7 +96,7 @@ pub struct ApplyConfig {
     pub tree_cache_bytes: usize,
     /// Block time after which an idempotency key expires, in nanoseconds.
     pub session_retention_ns: u64,
-    /// Most idempotency keys that a vault keeps.
+    /// Maximum number of idempotency keys that a vault keeps.
     pub session_rows_max: u64,
     /// Heights below the tip that can still be read and proved, unless the vault's own retention is shorter; `None`
     /// keeps all. `_system` always keeps all. Per node: it affects only which heights this node can serve.

@@ -1,11 +1,10 @@
-//! Deleting what a node stores of a replica that was removed from its shard, in bounded steps.
+//! Replica destruction: deletes the local data of a removed replica in bounded, crash-safe steps.
 //!
-//! Owns which rows go, in which order, and the marker with which the next start continues. Must never delete the data
-//! of a vault that another shard owns. It decides nothing: the caller knows that the replica was removed, and that
-//! nothing uses its rows any more.
+//! The caller must know that the replica was removed and that nothing uses its rows any more. Data of vaults that
+//! another shard owns is never deleted.
 //!
-//! Marker, in the meta family: `destroy/ ‖ shard u64` -> `replica ID u64`. It is written first and deleted with the
-//! last rows, so a shard either has a marker or is complete.
+//! A marker in the meta column family, `destroy/ ‖ shard u64` -> `replica ID u64`, lets the next start resume the
+//! destruction. It is written first and deleted with the last rows, so a shard either has a marker or is intact.
 
 use std::collections::BTreeSet;
 
@@ -23,15 +22,15 @@ use crate::rows::{
 use crate::view::{Family, RowWrite, StateView, VAULT_FAMILIES};
 
 const MARKER_PREFIX: &[u8] = b"destroy/";
-/// Most vaults that one step deletes.
+/// Maximum number of vaults that one step deletes.
 pub const VAULTS_PER_STEP: usize = 64;
 
-/// A vault that a shard gave up.
+/// A vault that a shard has released.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReleasedVault {
     /// The vault.
     pub vault: VaultRef,
-    /// The shard that had it.
+    /// The shard that released it.
     pub shard: ShardId,
     /// The epoch that ended.
     pub owner_epoch: OwnerEpoch,
@@ -42,22 +41,22 @@ pub struct ReleasedVault {
 pub enum DestructionStep {
     /// Some vaults of the shard. Other steps follow.
     Vaults {
-        /// Vaults whose data is deleted in every family.
+        /// Vaults whose data is deleted from every column family.
         erased: Vec<VaultRef>,
-        /// Rows about vaults.
+        /// Deletions of the vaults' own rows and ownership rows.
         rows: Vec<RowWrite>,
     },
     /// Everything else. Afterwards the node may get a new replica of the shard.
     Last {
-        /// Ranges to delete: the first key, and the first one that stays.
+        /// Key ranges to delete, each with an inclusive start and an exclusive end.
         ranges: Vec<(Family, Vec<u8>, Vec<u8>)>,
         /// Single rows, among them the marker.
         rows: Vec<RowWrite>,
     },
 }
 
-/// The replica of a shard that a node stores, whether it can run or not; `None` if there is none, or if no row says
-/// which one it is.
+/// Returns the ID of the shard's locally stored replica, whether it can run or not. `None` if there is none, or if no
+/// readable row identifies it.
 pub fn stored_replica(view: &impl StateView, node: NodeId, shard: ShardId) -> Option<ReplicaId> {
     let local = view.get(Family::Raft, &raft_local_key(shard)).ok().flatten();
     if let Some(local) = local.and_then(|row| LocalState::decode(&row).ok()) {
@@ -67,7 +66,7 @@ pub fn stored_replica(view: &impl StateView, node: NodeId, shard: ShardId) -> Op
     row.replicas.iter().find(|one| one.node == node).map(|one| one.replica_id)
 }
 
-/// True if a node has no replica of a shard any more. False if that cannot be read.
+/// True if the node no longer stores a replica of the shard. False on a read error.
 pub fn is_gone(view: &impl StateView, shard: ShardId) -> bool {
     let rows = [(Family::Raft, raft_local_key(shard)), (Family::Vaults, shard_row_key(shard))];
     rows.into_iter().all(|(family, key)| matches!(view.get(family, &key), Ok(None)))
@@ -84,7 +83,7 @@ pub fn marker_key(shard: ShardId) -> Vec<u8> {
     [MARKER_PREFIX, &shard.0.to_be_bytes()].concat()
 }
 
-/// The destructions that have begun and not ended. Errors if the markers cannot be read.
+/// Returns the destructions in progress. Fails if the markers are unreadable.
 pub fn marked(view: &impl StateView) -> Result<Vec<StoppedReplica>, ReadFault> {
     let (mut found, mut is_malformed) = (Vec::new(), false);
     let number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).ok();
@@ -96,12 +95,12 @@ pub fn marked(view: &impl StateView) -> Result<Vec<StoppedReplica>, ReadFault> {
         }
         true
     })?;
-    let what = "a marker of a destruction is malformed";
+    let what = "malformed replica destruction marker";
     if is_malformed { Err(ReadFault::Corrupt { what }) } else { Ok(found) }
 }
 
-/// The next step of a destruction that is marked. Rows that cannot be read are no obstacle: damage may be the reason
-/// why the replica was removed.
+/// Returns the next step of a marked destruction. Tolerates unreadable rows, since corruption may be why the replica
+/// was removed.
 pub fn next_step(view: &impl StateView, shard: ShardId) -> DestructionStep {
     let mut lines = Vec::new();
     let (from, to) = owned_rows_range(shard);
@@ -110,8 +109,8 @@ pub fn next_step(view: &impl StateView, shard: ShardId) -> DestructionStep {
         lines.len() < VAULTS_PER_STEP
     });
     if lines.is_empty() {
-        // Lines that cannot be read are deleted as a range, by the last step. The vaults' own rows name their shard, too; one
-        // that was being installed has none yet.
+        // The last step range-deletes unreadable ownership rows. To find their vaults, use the vaults' own rows, which
+        // also name the shard. A vault that was being installed has no row yet.
         let erased = match scanned {
             Ok(()) => Vec::new(),
             Err(_) => match vaults_with_rows(view, shard) {
@@ -150,7 +149,7 @@ fn vaults_with_rows(view: &impl StateView, shard: ShardId) -> Vec<VaultRef> {
     vaults
 }
 
-/// Some vaults that have data, but no row that says whose they are, and no other shard here that lists them.
+/// Returns some orphaned vaults: they have data, but no vault row, and no other local shard lists them.
 fn vaults_without_rows(view: &impl StateView, shard: ShardId) -> Vec<VaultRef> {
     let (mut vaults, end) = (BTreeSet::new(), vec![u8::MAX; VaultRef::LEN]);
     for family in VAULT_FAMILIES {
@@ -172,9 +171,9 @@ fn vaults_without_rows(view: &impl StateView, shard: ShardId) -> Vec<VaultRef> {
     vaults.into_iter().collect()
 }
 
-/// True if a vault's data here belongs to the shard: the shard has not released it, and no other shard has taken it
-/// over. A vault without a row is one that a shard was installing. That one and one whose row cannot be read stay if
-/// another shard here owns them, which then repairs them.
+/// True if a vault's local data belongs to the shard: the shard has not released it, and no other shard has adopted it.
+/// A vault whose row is missing (it was being installed) or unreadable is kept if another local shard owns it, which
+/// then repairs it.
 fn is_ours(view: &impl StateView, (shard, vault): (ShardId, VaultRef), line: &[u8]) -> bool {
     if OwnedRow::decode(line).is_ok_and(|line| line.state == OwnedState::Released) {
         return false;
@@ -186,8 +185,8 @@ fn is_ours(view: &impl StateView, (shard, vault): (ShardId, VaultRef), line: &[u
     }
 }
 
-/// True if a vault's rows are as the shard released them in this epoch, and no other shard here has adopted the vault. Only
-/// the caller can know that none will.
+/// True if the vault's rows are as the shard released them in this epoch, and no other local shard has adopted it. The
+/// caller must ensure that none will.
 pub fn is_released(view: &impl StateView, released: ReleasedVault) -> bool {
     let ReleasedVault { vault, shard, owner_epoch } = released;
     let row = view.get(Family::Vaults, &vault_row_key(vault)).ok().flatten();
@@ -196,7 +195,7 @@ pub fn is_released(view: &impl StateView, released: ReleasedVault) -> bool {
         && !has_other_owner(view, (shard, vault))
 }
 
-/// True if another shard here lists the vault as its own, or may do so.
+/// True if another local shard lists the vault as its own, or if a read error prevents ruling that out.
 fn has_other_owner(view: &impl StateView, (shard, vault): (ShardId, VaultRef)) -> bool {
     let mut others = Vec::new();
     let (from, to) = shard_rows_range();
@@ -265,7 +264,7 @@ mod tests {
         rows.write([put(Family::Meta, promise_key(shard), vec![1])]);
     }
 
-    /// A vault with data in every family, a line in the table of `shard`, and a row that names `owner`.
+    /// Adds a vault with data in every column family, an ownership row in `shard`, and a vault row that names `owner`.
     fn add_vault(
         rows: &mut MemoryRows,
         vault: VaultRef,
@@ -311,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_of_the_replica_goes_and_nothing_else() {
+    fn destruction_deletes_exactly_the_replicas_rows() {
         let mut expected = MemoryRows::default();
         add_shard(&mut expected, STAYS);
         let [own, taken_over] = [1, 2].map(|number| VaultRef::new(8, number));
@@ -323,7 +322,7 @@ mod tests {
             let owner = Some(GONE).filter(|_| number != 7);
             add_vault(&mut rows, VaultRef::new(7, number), (GONE, OwnedState::Active), owner);
         }
-        // Another shard took this vault over, and this replica had not heard of it.
+        // Another shard adopted this vault without this replica learning of it.
         add_vault(&mut expected, taken_over, (STAYS, OwnedState::Active), Some(STAYS));
         add_vault(&mut rows, taken_over, (GONE, OwnedState::Active), None);
         add_vault(&mut rows, taken_over, (STAYS, OwnedState::Active), Some(STAYS));
@@ -333,7 +332,7 @@ mod tests {
         rows.write([marker(ended)]);
         let mut steps = 0;
         loop {
-            assert_eq!(marked(&rows), Ok(vec![ended]), "a crash here is continued");
+            assert_eq!(marked(&rows), Ok(vec![ended]), "the marker lets a restart resume");
             assert_eq!(stored_replica(&rows, NODE, GONE), Some(ended.replica_id));
             steps += 1;
             let step = next_step(&rows, GONE);
@@ -347,10 +346,10 @@ mod tests {
     }
 
     #[test]
-    fn a_vault_that_was_released_keeps_its_data() {
+    fn destruction_keeps_data_of_released_vault() {
         let (mut rows, vault) = (MemoryRows::default(), VaultRef::new(7, 1));
         add_shard(&mut rows, GONE);
-        // Its row still names the shard that gave it up.
+        // Its row still names the shard that released it.
         add_vault(&mut rows, vault, (GONE, OwnedState::Released), Some(GONE));
         let step = next_step(&rows, GONE);
         assert!(!take(&mut rows, step));
@@ -361,13 +360,13 @@ mod tests {
     }
 
     #[test]
-    fn a_released_vault_is_left_over_until_a_shard_here_adopts_it() {
+    fn released_vault_is_orphaned_until_local_shard_adopts_it() {
         let (mut rows, vault) = (MemoryRows::default(), VaultRef::new(7, 1));
         add_shard(&mut rows, GONE);
         add_shard(&mut rows, STAYS);
         add_vault(&mut rows, vault, (GONE, OwnedState::Released), Some(GONE));
         let released = ReleasedVault { vault, shard: GONE, owner_epoch: OwnerEpoch(1) };
-        assert!(!is_released(&rows, released), "its row says nothing of that");
+        assert!(!is_released(&rows, released), "its row is not marked as released");
         let row = VaultRow { is_released: true, ..row_of(GONE) };
         rows.write([put(Family::Vaults, vault_row_key(vault), row.encode())]);
         assert!(is_released(&rows, released));
@@ -378,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vault_with_a_damaged_row_goes_unless_another_shard_lists_it() {
+    fn destruction_deletes_vault_with_corrupt_row_unless_another_shard_owns_it() {
         let (mut rows, [own, other]) =
             (MemoryRows::default(), [1, 2].map(|number| VaultRef::new(7, number)));
         add_shard(&mut rows, GONE);
@@ -395,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn vaults_behind_a_line_that_cannot_be_read_go_too() {
+    fn destruction_deletes_vaults_past_unreadable_ownership_row() {
         let mut rows = MemoryRows::default();
         add_shard(&mut rows, GONE);
         add_shard(&mut rows, STAYS);
@@ -416,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vault_without_a_row_goes_though_its_line_cannot_be_read() {
+    fn destruction_deletes_rowless_vault_with_unreadable_ownership_row() {
         let mut rows = MemoryRows::default();
         add_shard(&mut rows, GONE);
         add_shard(&mut rows, STAYS);
@@ -435,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_known_by_either_of_its_rows() {
+    fn stored_replica_is_found_by_either_row() {
         let mut rows = MemoryRows::default();
         assert_eq!(stored_replica(&rows, NODE, GONE), None);
         add_shard(&mut rows, GONE);
@@ -444,7 +443,7 @@ mod tests {
         assert_eq!(stored_replica(&rows, NodeId(2), GONE), None);
         rows.write([deleted(Family::Vaults, shard_row_key(GONE))]);
         assert_eq!(stored_replica(&rows, NODE, GONE), None);
-        assert!(!is_gone(&rows, GONE), "there is something, whatever it was");
+        assert!(!is_gone(&rows, GONE), "an unreadable row remains");
         rows.write([deleted(Family::Raft, raft_local_key(GONE))]);
         assert!(is_gone(&rows, GONE));
     }

@@ -1,6 +1,6 @@
-//! Whether a node's disk has room for more, and whether it is much slower than the disks of other nodes.
+//! Disk health: free space thresholds, and detection of a disk that is much slower than its peers'.
 //!
-//! Owns both decisions as pure functions of measurements. Must never measure anything.
+//! Both are pure functions of measurements that the caller supplies, and use hysteresis to avoid flapping.
 
 use std::collections::VecDeque;
 
@@ -26,8 +26,8 @@ pub struct RoomLimits {
 }
 
 impl RoomLimits {
-    /// The state of a disk with `free_bytes` free, which was `before` at the last measurement. It improves only once an
-    /// eighth more than the threshold is free, so that it does not flap.
+    /// Classifies a disk with `free_bytes` free, given its previous state `before`. To avoid flapping, the state
+    /// improves only once free space exceeds the threshold by an eighth.
     pub fn room(self, before: DiskRoom, free_bytes: u64) -> DiskRoom {
         let is_below = |room: DiskRoom, limit: u64| {
             let margin = if before >= room { limit / 8 } else { 0 };
@@ -41,22 +41,22 @@ impl RoomLimits {
     }
 }
 
-/// A disk is slow if its syncs take at least this many times as long as those of the other nodes,
+/// A disk is slow if its sync latency exceeds that of its peers by this factor.
 const SLOW_FACTOR: u64 = 4;
-/// and at least this long,
+/// Sync latency up to which a disk never becomes slow, in microseconds.
 const SLOW_SYNC_US_MIN: u64 = 20_000;
-/// for this long.
+/// How long the latency must stay high before the disk is marked as slow.
 const SLOW_TIME_MS: u64 = 2_000;
-/// It is fast again once its syncs take at most this many times as long as those of the others,
+/// A slow disk recovers if its sync latency is within this factor of its peers'.
 const FAST_FACTOR: u64 = 2;
-/// for this long, and for twice as long after each relapse,
+/// How long the latency must stay low before the disk is marked as recovered. Doubles with each relapse.
 const FAST_TIME_MS_MIN: u64 = 30_000;
-/// up to this long.
+/// Upper bound of the recovery time after repeated relapses.
 const FAST_TIME_MS_MAX: u64 = 960_000;
-/// Relapses count for this long.
+/// Time window in which relapses are counted.
 const RELAPSE_TIME_MS: u64 = 3_600_000;
 
-/// Compares the syncs of one node with those of its peers.
+/// Slow disk detector: compares a node's sync latency with that of its peers.
 #[derive(Clone, Debug, Default)]
 pub struct SyncComparison {
     is_slow: bool,
@@ -67,8 +67,8 @@ pub struct SyncComparison {
 }
 
 impl SyncComparison {
-    /// True if this node's disk is slow. `own_us` is the sync time here, `peers_us` that of each peer with a recent
-    /// measurement, both in microseconds. Without peers the last result stays.
+    /// Returns true if the local disk is slow. `own_us` is the local sync latency and `peers_us` that of each recently
+    /// measured peer, in microseconds. Without peers, the previous result is kept.
     pub fn compare(&mut self, own_us: u64, peers_us: &[u64], now_ms: u64) -> bool {
         let Some(usual_us) = upper_median(peers_us) else {
             self.contradicted_since_ms = None;
@@ -103,7 +103,7 @@ impl SyncComparison {
     }
 }
 
-/// Start of the slower half of the peers: if half of all disks are slow, moving leaders does not help.
+/// Returns the upper median of the peers' latencies. If half of all disks are slow, moving leaders does not help.
 fn upper_median(peers_us: &[u64]) -> Option<u64> {
     let mut sorted = peers_us.to_vec();
     sorted.sort_unstable();
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_comes_back_only_with_a_margin() {
+    fn free_space_state_improves_only_with_margin() {
         use DiskRoom::{Ample, Full, Low};
         let limits = RoomLimits { low_bytes: 800, full_bytes: 80 };
         let mut room = Ample;
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_slow_beside_its_peers_and_only_if_it_stays_so() {
+    fn slow_disk_requires_sustained_latency_above_peers() {
         let mut disk = SyncComparison::default();
         assert_eq!(slow_seconds(&mut disk, 0, 60, 19_000), 0, "slower, but fast enough");
         assert_eq!(slow_seconds(&mut disk, 60, 1, 300_000), 0, "one hiccup");
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_recovers_again_and_again_is_trusted_ever_later() {
+    fn slow_disk_recovery_backs_off_exponentially() {
         let mut disk = SyncComparison::default();
         let (mut now_s, mut waits) = (0, Vec::new());
         for _ in 0..8 {

@@ -1,6 +1,6 @@
-//! The inputs and outputs of a step of the core: plain data on both sides.
+//! Inputs and outputs of one step of the I/O-free core.
 //!
-//! Owns the types shared by [`crate::NodeCore`] and its executor. Must never decide anything.
+//! These are plain data types, shared by [`crate::NodeCore`] and the executor that performs its I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,15 +19,15 @@ pub struct Token(pub u64);
 /// The current time for a step. The core has no clock of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Now {
-    /// Milliseconds of a clock that never goes back; drives ticks and deadlines.
+    /// Monotonic time in milliseconds; drives ticks and deadlines.
     pub monotonic_ms: u64,
     /// Nanoseconds since the Unix epoch; becomes the time of proposed entries.
     pub wall_ns: u64,
-    /// A majority of nodes' clocks agrees on `wall_ns`. Otherwise it must not correct a time that ran ahead, nor cause
-    /// anything permanent.
+    /// A majority of node clocks agrees on `wall_ns`. Otherwise the time must not be used to correct a clock that ran
+    /// ahead, or for irreversible actions.
     pub is_agreed: bool,
-    /// Too few clocks were heard since the start for a majority, so `wall_ns` may be ahead by any amount. It must not move
-    /// the time of a vault.
+    /// Too few clocks have been measured since startup to form a majority, so `wall_ns` may be ahead by any amount. It
+    /// must not advance a vault's time.
     pub is_guess: bool,
 }
 
@@ -96,9 +96,9 @@ impl ReplicaBoot {
 /// section 6 of the paper). Fire and forget: the caller checks the configuration and retries if it has not changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MemberChange {
-    /// Notes in the log that the shard follows this epoch of its entity from now on. The members stay.
+    /// Records in the log that the shard now follows this epoch of its entity. The membership is unchanged.
     Follow,
-    /// Adds a replica that does not vote.
+    /// Adds a learner.
     AddLearner(Replica),
     /// Removes a learner.
     RemoveLearner(ReplicaId),
@@ -145,11 +145,11 @@ pub struct RaftMessage {
     pub log_floor: u64,
     /// From a leader: its commit index. Otherwise 0.
     pub commit: u64,
-    /// The sending node is far behind in one of its shards and should not become a leader now.
+    /// The sending node lags far behind in one of its shards and should not become a leader now.
     pub is_catching_up: bool,
 }
 
-/// Something that happened since the last step.
+/// An input event for the core.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum Input {
@@ -191,27 +191,27 @@ pub enum Input {
     },
     /// Messages to this node are being lost.
     Unreachable(NodeId),
-    /// Whether this node is ineligible for leadership because its state is damaged. It tells other nodes that it is
-    /// catching up, campaigns after all others, and keeps its shards until it is asked to transfer them.
+    /// Sets whether this node is ineligible for leadership because its state is corrupt. If so, it reports to peers
+    /// that it is catching up, campaigns last, and keeps leading its shards until it is asked to transfer them.
     Ineligible(bool),
-    /// The nodes that take no log entries, because their disks are full. Replaces the earlier ones.
+    /// The nodes that accept no log entries because their disks are full. Replaces the previous set.
     FullDisks(BTreeSet<NodeId>),
     /// The cluster's feature level; entries are proposed under it from now on.
     FeatureLevel(u16),
-    /// The voter that should lead each shard. Replaces all earlier preferences. A shard that is not named, or whose
-    /// preferred replica is no voter, prefers a voter by its number.
+    /// The preferred leader of each shard. Replaces all previous preferences. For a shard that is not listed, or whose
+    /// preferred replica is not a voter, the preference is derived from the shard ID.
     PreferredLeaders(BTreeMap<ShardId, ReplicaId>),
-    /// The members of a shard according to the cluster's metadata. Only for a replica that cannot read them in its own
-    /// state: it would follow no leader that it does not know. Ignored by all others.
+    /// The members of a shard according to the cluster metadata. Used only by a replica that cannot read them from its
+    /// own state, and would otherwise reject a leader that it does not know.
     NameMembers { shard: ShardId, members: Vec<Replica> },
-    /// End this replica for good, because it was removed from its shard: it takes no messages and no requests from now
-    /// on, and sends nothing. Answered by [`Effects::stopped`] once its log writes, applies and installations are done,
-    /// at once if it does not run. Ignored if another replica of the shard runs.
+    /// Permanently stop this replica because it was removed from its shard. It no longer accepts or sends anything.
+    /// [`Effects::stopped`] reports it once its log writes, applies and snapshot installations have finished, or
+    /// immediately if it is not running. Ignored if another replica of the shard is running.
     Stop { shard: ShardId, replica_id: ReplicaId },
-    /// Transfer leadership of the shard to this replica, if this node leads it and the replica's state is not damaged.
+    /// Transfer leadership of the shard to this replica, if this node leads it and the replica's state is not corrupt.
     TransferLeader { shard: ShardId, to: ReplicaId },
-    /// Ask another voter to lead the shard, if this node leads it: one on a node that may lead, if there is one. Each
-    /// `attempt` asks another one, since one may be down.
+    /// If this node leads the shard, transfer leadership to another voter, preferably on an eligible node. Each
+    /// `attempt` picks a different voter, since one may be down.
     GiveUpLead { shard: ShardId, attempt: usize },
     /// Start an election now if no leader is known: a request needs one.
     Campaign { shard: ShardId },
@@ -220,8 +220,8 @@ pub enum Input {
     /// Execute one step of a membership change, if this node leads the shard and no change is in progress.
     ChangeMembers {
         shard: ShardId,
-        /// The epoch of the shard's entity that the step follows from. The step is refused if the shard follows a later
-        /// one.
+        /// The epoch of the shard's entity that the step was derived from. The step is rejected if the shard already
+        /// follows a later one.
         epoch: u64,
         change: MemberChange,
     },
@@ -239,13 +239,13 @@ pub enum Input {
         /// The file number and the offset in it up to which the receiver has everything; zeros if unknown.
         place: (u32, u64),
     },
-    /// Rows of the shard's state cannot be read here, or its next entry cannot be applied.
+    /// Local rows of the shard's state are unreadable, or its next entry cannot be applied.
     Damaged {
         shard: ShardId,
         /// The state machine stopped before its next entry. Otherwise it continues as long as it can.
         is_stopped: bool,
     },
-    /// The replica's log was damaged and restarts without entries that it had acknowledged. Must arrive before the
+    /// The replica's log was corrupt and restarts without entries that it had acknowledged. Must arrive before the
     /// replica's first message.
     Forgot {
         shard: ShardId,
@@ -272,7 +272,7 @@ pub enum Input {
     SnapshotFetched {
         shard: ShardId,
         id: SnapshotId,
-        /// True if every file is durable here and everything was verified.
+        /// True if all files are durable locally and verified.
         verified: bool,
     },
     /// Only time has passed.
@@ -309,12 +309,12 @@ pub struct InstallSnapshot {
     pub replica_id: ReplicaId,
     /// The new hard state.
     pub hard_state: HardState,
-    /// Replace only the shard's state, because its rows here are damaged. The log and the hard state stay, the shard
-    /// keeps voting and accepting entries in the meantime, and [`Input::Repaired`] is the answer.
+    /// Replace only the shard's state, because its local rows are corrupt. The log and the hard state are kept, so the
+    /// replica continues to vote and accept entries. Completion is reported by [`Input::Repaired`].
     pub keeps_log: bool,
 }
 
-/// A replica that has ended for good. Nothing of it is in progress, and its rows may be deleted.
+/// A permanently stopped replica. It has no operations in progress, and its rows may be deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct StoppedReplica {
@@ -333,7 +333,7 @@ pub struct TruncateLog {
     /// Last entry to delete: the log starts after it.
     pub index: u64,
     pub term: u64,
-    /// The new hard state if rows before the first kept entry are damaged: all of them are deleted.
+    /// The new hard state if rows before the first kept entry are corrupt. All of those rows are then deleted.
     pub replaced: Option<HardState>,
 }
 
@@ -390,7 +390,7 @@ pub struct FetchLog {
     pub max_bytes: u64,
 }
 
-/// Why a proposal or read is not served here.
+/// Why the local replica rejects a proposal or read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refusal {
     /// This node does not lead the shard; the leader's node, if known.
@@ -403,7 +403,7 @@ pub enum Refusal {
     Busy,
     /// Too few voters of the shard have free disk space.
     DiskFull,
-    /// No replica could apply the command, so it is not proposed: it does not decode.
+    /// The command does not decode, so it is not proposed: no replica could apply it.
     Malformed,
     /// The command needs a higher feature level of the cluster.
     FeatureLevelTooLow,
@@ -411,7 +411,7 @@ pub enum Refusal {
     OutcomeUnknown,
 }
 
-/// Response to a proposal whose command will not be applied here.
+/// Response to a proposal whose command will not be applied locally.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct Reply {
@@ -435,7 +435,7 @@ pub struct ProposedCommand {
 pub struct ReadAnswer {
     /// The request.
     pub token: Token,
-    /// The applied index, which is at or above the read index; or the refusal.
+    /// The applied index, which is at or above the read index, or the rejection.
     pub result: Result<u64, Refusal>,
 }
 
@@ -458,7 +458,7 @@ pub struct MemberProgress {
     pub replica: Replica,
     /// Last index known to be durable there.
     pub matched: u64,
-    /// It responded within the last election timeout.
+    /// The member responded within the last election timeout.
     pub is_active: bool,
     /// Index of the snapshot that is being sent to it; 0 for none.
     pub snapshot_index: u64,
@@ -467,12 +467,12 @@ pub struct MemberProgress {
 /// Progress of a snapshot that a replica is receiving.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum SnapshotPhase {
-    /// Nothing.
+    /// No snapshot is in progress.
     #[default]
     None,
-    /// One is being fetched.
+    /// A snapshot is being fetched.
     Fetching,
-    /// One is being installed.
+    /// A snapshot is being installed.
     Installing,
 }
 
@@ -501,15 +501,14 @@ pub struct ReplicaStatus {
     pub lag_max: u64,
     /// For a leader: members that have not responded within the last election timeout.
     pub silent_members: u64,
-    /// Committed entries that are not applied here, as far as a leader has reported since the start; `None` if none
-    /// has.
+    /// Number of committed entries not yet applied locally, based on the commit index that leaders have reported since
+    /// startup. `None` if no leader has reported one.
     pub behind: Option<u64>,
-    /// It has no state of the shard yet or a damaged one, or its leader's log is truncated beyond its own.
+    /// The replica's state is missing or corrupt, or its leader has truncated the entries that it needs.
     pub needs_snapshot: bool,
     /// Voters and learners.
     pub conf_state: ConfState,
-    /// For a leader: a majority knows this configuration durably, so that no crash of all nodes restores the previous
-    /// one.
+    /// For a leader: a quorum has persisted this configuration, so a crash of all nodes cannot revert it.
     pub is_conf_durable: bool,
     /// For a leader: every other member.
     pub members: Vec<MemberProgress>,
@@ -522,16 +521,16 @@ pub struct ReplicaStatus {
     pub oldest_entry_ns: u64,
     /// Progress of a snapshot. The state must not be read while one is being installed.
     pub snapshot: SnapshotPhase,
-    /// It is on disk and was not used since the start: it neither votes nor ticks.
+    /// The replica is on disk and has not been opened since startup. It neither votes nor ticks.
     pub is_hibernated: bool,
-    /// Its shard is idle: it keeps its role and its leader, but does not tick.
+    /// The shard is idle: the replica keeps its role and its leader, but does not tick.
     pub is_quiesced: bool,
-    /// Its rows here are damaged, or it cannot apply its log. Its state will be rebuilt from another replica.
+    /// The replica's rows are corrupt, or it cannot apply its log. Its state will be rebuilt from another replica.
     pub is_damaged: bool,
 }
 
 impl ReplicaStatus {
-    /// True if the vaults' rows here are a consistent state of the shard, however old. False before a new replica's
+    /// True if the local vault rows form a consistent, possibly stale, state of the shard. False before a new replica's
     /// first snapshot, and during an installation.
     pub fn is_readable(&self) -> bool {
         self.applied > 0 && self.snapshot != SnapshotPhase::Installing
@@ -569,7 +568,7 @@ pub struct Effects {
     pub installs: Vec<InstallSnapshot>,
     /// Shards whose replicas stopped in this step and must be restarted from their rows.
     pub reopens: Vec<ShardId>,
-    /// Replicas that ended for good in this step, as [`Input::Stop`] requested.
+    /// Replicas that stopped permanently in this step, as requested by [`Input::Stop`].
     pub stopped: Vec<StoppedReplica>,
     /// Shards whose role, term, leader, members, snapshot or quiescence changed.
     pub changed: Vec<ReplicaStatus>,

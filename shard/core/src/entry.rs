@@ -1,8 +1,7 @@
-//! The replicated log: its entries with the envelope of commands, their feature levels, and the rows that store them and
-//! what else Raft keeps of a shard.
+//! Raft log encoding: entries, command envelopes, feature levels, and the rows that store a shard's Raft state.
 //!
-//! Owns the bytes of the log, and every difference in how entries of different levels are applied. Must never read a
-//! command's body: each command's own file does.
+//! This module also defines every difference in how entries of different feature levels are applied. Command bodies are
+//! opaque here; each command's module decodes its own.
 //!
 //! Entry data: `0x01 ‖ flags u8 ‖ feature level u8 ‖ proposer replica ID u64 ‖ time u64 (Unix ns) ‖ command count u32 ‖
 //! commands`. Command: `kind u8 ‖ namespace u64 ‖ vault u64 ‖ owner epoch u64 ‖ length u32 ‖ body`. All integers
@@ -11,7 +10,8 @@
 //! An entry's checksum is the CRC-32 of `shard u64 ‖ index u64 ‖ term u64 ‖ kind u8 ‖ data`. It is stored beside the
 //! entry's data, not in it, so that builds without checksums can ignore it.
 //!
-//! Key of a row in the `raft` family: `shard u64 ‖ kind u8 ‖ index u64`, so that a shard's log is one contiguous range.
+//! Key of a row in the `raft` column family: `shard u64 ‖ kind u8 ‖ index u64`, so that a shard's log is one contiguous
+//! range.
 
 use ledger_proof::BlockHeader;
 use ledger_proof::encoding::{DecodeError, Reader};
@@ -36,22 +36,22 @@ pub const FEATURE_LEVEL_MIN: u16 = TIME_LEVEL;
 /// The feature level from which a vault's time can be corrected, idempotency keys age by blocks as well as by time, and
 /// deleting an expired entity is reported as such.
 pub(crate) const TIME_LEVEL: u16 = 2;
-/// The feature level from which nodes and shards come and go: any number of a shard's members change at once, vaults move
-/// between shards, are placed in more than the emptiest one, and are restored from snapshots.
+/// The feature level that enables elasticity: changing several members of a shard at once, moving vaults between
+/// shards, spreading new vaults over several shards, and restoring vaults from snapshots.
 pub const ELASTIC_LEVEL: u16 = 3;
 /// Flag: no majority of clocks agreed on the entry's time.
 const FLAG_TIME_NOT_AGREED: u16 = 0x0100;
-/// Flag: the entry's time is a guess. Known from [`ELASTIC_LEVEL`] on.
+/// Flag: the entry's time is an unconfirmed estimate. Supported from [`ELASTIC_LEVEL`] on.
 const FLAG_TIME_GUESSED: u16 = 0x0200;
 const _: () = assert!(
     FEATURE_LEVEL_MIN <= FEATURE_LEVEL && FEATURE_LEVEL < FLAG_TIME_NOT_AGREED,
-    "this build can propose entries, and their level leaves the flags alone"
+    "the feature level must be at least the minimum and must not overlap the flags"
 );
 /// Length of an entry's header, before its first command.
 const HEADER_LEN: usize = 1 + 2 + 8 + 8 + 4;
 /// Length of a command's header, before its body.
 const COMMAND_HEADER_LEN: usize = 1 + 8 + 8 + 8 + 4;
-/// Most commands in one entry.
+/// Maximum number of commands in one entry.
 pub const COMMANDS_PER_ENTRY_MAX: u32 = 4096;
 
 /// An entry of a shard's log.
@@ -70,7 +70,7 @@ pub struct LogEntry {
 }
 
 impl LogEntry {
-    /// The entry with its checksum in this shard.
+    /// Returns the entry with its checksum computed for this shard.
     pub fn sealed(mut self, shard: ShardId) -> LogEntry {
         self.checksum = Some(entry_checksum(shard, (self.index, self.term), self.kind, &self.data));
         self
@@ -88,7 +88,7 @@ impl LogEntry {
 
 /// The entry does not match its checksum.
 pub const CHECKSUM_DIFFERS: DecodeError =
-    DecodeError::Invalid { field: "entry", rule: "does not fit its checksum" };
+    DecodeError::Invalid { field: "entry", rule: "does not match its checksum" };
 
 /// The checksum of an entry at this index, in this term.
 pub fn entry_checksum(
@@ -199,7 +199,7 @@ impl EntryBuilder {
     /// Sets the feature level of the entry, and whether a majority of clocks agrees on its time. The defaults are the
     /// newest level and true.
     pub fn under(mut self, level: u16, is_time_agreed: bool) -> EntryBuilder {
-        assert!((1..FLAG_TIME_NOT_AGREED).contains(&level), "a level is one byte beside the flags");
+        assert!((1..FLAG_TIME_NOT_AGREED).contains(&level), "the feature level must fit in one byte");
         // Builds that only know earlier levels do not know the flag either.
         let has_flag = level >= TIME_LEVEL && !is_time_agreed;
         let flag = if has_flag { FLAG_TIME_NOT_AGREED } else { 0 };
@@ -207,8 +207,8 @@ impl EntryBuilder {
         self
     }
 
-    /// Marks the entry's time as a guess, or not: see [`EntryData::is_time_guess`]. Comes after the feature level, of which
-    /// the lower ones do not know it.
+    /// Sets whether the entry's time is an estimate: see [`EntryData::is_time_guess`]. Call this after setting the
+    /// feature level, because lower levels do not support the flag.
     pub fn guessed(mut self, is_time_guess: bool) -> EntryBuilder {
         if is_time_guess && u16::from(self.data[2]) >= ELASTIC_LEVEL {
             self.data[1] |= FLAG_TIME_GUESSED.to_be_bytes()[0];
@@ -218,7 +218,7 @@ impl EntryBuilder {
 
     /// Adds an encoded command and returns its index in the entry.
     pub fn push(&mut self, command: &[u8]) -> u32 {
-        assert!(self.count < COMMANDS_PER_ENTRY_MAX, "the folder stops at the limit");
+        assert!(self.count < COMMANDS_PER_ENTRY_MAX, "too many commands in one entry");
         self.data.extend_from_slice(command);
         self.count += 1;
         self.count - 1
@@ -248,14 +248,14 @@ pub struct EntryData<'a> {
     pub time_ns: u64,
     /// A majority of clocks agreed on that time.
     pub is_time_agreed: bool,
-    /// The leader had heard too few clocks to know whether that time is far ahead.
+    /// The leader had measured too few clocks to rule out that this time is far ahead.
     pub is_time_guess: bool,
     /// The commands, in order.
     pub commands: Vec<Command<'a>>,
 }
 
 impl<'a> EntryData<'a> {
-    /// Decodes entry data. Errors on an unknown version, a count over the limit, or bytes left over.
+    /// Decodes entry data. Fails on an unknown version, a count over the limit, or trailing bytes.
     pub fn decode(data: &'a [u8]) -> Result<EntryData<'a>, DecodeError> {
         let mut reader = Reader::versioned(data, ENTRY_VERSION, "entry version")?;
         let level_and_flags = reader.u16("feature level")?;
@@ -282,8 +282,8 @@ impl<'a> EntryData<'a> {
     }
 }
 
-/// How an entry is applied: depends on the feature level that it was proposed under, and on whether its time can be
-/// trusted. Must come from the entry alone: the same log gives the same result on every build that knows it.
+/// The rules for applying an entry, which depend on its feature level and on whether its time can be trusted. They are
+/// derived from the entry alone, so that the same log gives the same result on every build that supports it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Rules {
     /// Idempotency keys age by the capped time between blocks, not by the last block's timestamp alone.
@@ -292,7 +292,7 @@ pub(crate) struct Rules {
     pub reports_expired: bool,
     /// The time of a vault that ran ahead is corrected.
     brings_time_back: bool,
-    /// The entry's time is a guess, so the time of vaults stands still.
+    /// The entry's time is an estimate, so it does not advance vault time.
     stands_still: bool,
 }
 
@@ -307,15 +307,15 @@ impl Rules {
         }
     }
 
-    /// The time of a vault's next block, if its last one has `last_ns` and the entry `entry_ns`. Leaders' clocks differ
-    /// a little, so block time stands still rather than going back. A difference of a minute or more means that a clock
-    /// was wrong, and not that of the current majority.
+    /// Returns the time of a vault's next block, given its last block's time and the entry's. Leaders' clocks differ
+    /// slightly, so block time is held rather than going backward. A difference of a minute or more means that an
+    /// earlier clock was wrong, and is corrected if a majority agrees on the entry's time.
     pub(crate) fn block_time_ns(self, entry_ns: u64, last_ns: u64) -> u64 {
         if self.stands_still { last_ns } else { self.end_time_ns(entry_ns, last_ns) }
     }
 
-    /// The time from which the retention of a deleted vault counts. A guess counts too: the vault's last block may be so
-    /// old that its data would be purged at once.
+    /// Returns the time from which a deleted vault's retention period counts. An estimated time is used too, because
+    /// the vault's last block may be so old that its data would be purged immediately.
     pub(crate) fn end_time_ns(self, entry_ns: u64, last_ns: u64) -> u64 {
         if self.brings_time_back && BlockHeader::is_ahead(last_ns, entry_ns) {
             entry_ns
@@ -345,12 +345,12 @@ pub struct LocalState {
 }
 
 impl LocalState {
-    /// The row's value.
+    /// Encodes the row's value.
     pub fn encode(&self) -> Vec<u8> {
         encode_numbers([self.truncated_index, self.truncated_term, self.replica_id.0])
     }
 
-    /// Reads a row's value. Errors on an unknown version or a wrong length.
+    /// Decodes the row's value. Fails on an unknown version or a wrong length.
     pub fn decode(value: &[u8]) -> Result<LocalState, DecodeError> {
         let mut reader = Reader::versioned(value, ROW_VERSION, "raft local state version")?;
         let local = LocalState {
@@ -363,8 +363,8 @@ impl LocalState {
     }
 }
 
-/// A second copy of the replica's term, in the meta family: if its log is damaged, this says from which term on it may
-/// restart.
+/// A second copy of the replica's term, in the meta column family. If the log is corrupt, it determines the term in
+/// which the replica may restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PromiseRow {
     /// The latest term seen.
@@ -374,17 +374,17 @@ pub struct PromiseRow {
 }
 
 impl PromiseRow {
-    /// The row's value.
+    /// Encodes the row's value.
     pub fn encode(&self) -> Vec<u8> {
         encode_numbers([self.term, self.lost_term])
     }
 
-    /// Reads the row's value. Errors on an unknown version or a wrong length.
+    /// Decodes the row's value. Fails on an unknown version or a wrong length.
     pub fn decode(value: &[u8]) -> Result<PromiseRow, DecodeError> {
         let mut reader = Reader::versioned(value, ROW_VERSION, "promise row version")?;
         let row = PromiseRow {
             term: reader.u64("promised term")?,
-            lost_term: reader.u64("forgotten term")?,
+            lost_term: reader.u64("lost term")?,
         };
         reader.finish()?;
         Ok(row)
@@ -489,7 +489,7 @@ mod tests {
     use crate::command::CommandKind;
 
     #[test]
-    fn a_checksum_is_of_an_entry_and_of_its_place() {
+    fn checksum_covers_data_and_log_position() {
         let entry = LogEntry {
             index: 9,
             term: 6,
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_round_trip_and_refuse_damage() {
+    fn entries_round_trip_and_reject_corruption() {
         let command = Command {
             kind: CommandKind::Write as u8,
             vault: VaultRef::new(3, 7),

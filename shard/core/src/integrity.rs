@@ -1,8 +1,8 @@
-//! Checks a vault's rows against each other: everything that can be recomputed is.
+//! Integrity check (scrub) of a vault: recomputes everything that can be derived from its rows, and compares.
 //!
-//! Owns what is compared and how differences are classified, for a node's own store and for a snapshot from another node
-//! alike. Pure over one consistent view of the rows; must never change a row, nor trust a row instead of verifying it
-//! against the hash that commits to it, nor use memory in proportion to the vault except to replay its blocks.
+//! The same check runs on the local store and on snapshots received from other nodes. It is read-only and works on one
+//! consistent view. Rows are verified against the hashes that commit to them instead of being trusted. Memory use is
+//! independent of the vault's size, except when its blocks are replayed.
 
 mod blocks;
 mod row_cursor;
@@ -19,9 +19,9 @@ use crate::rows::{VaultRow, vault_range};
 use crate::view::{Family, StateView};
 use row_cursor::RowCursor;
 
-/// Most issues reported; a check ends when it has found this many.
+/// Maximum number of issues reported. A check stops once it has found this many.
 pub const ISSUES_MAX: usize = 100;
-/// Most keys of a vault whose blocks can be replayed: the replay holds all of them in memory.
+/// Maximum number of keys in a vault whose blocks can be replayed. The replay holds all of them in memory.
 pub const REPLAY_KEYS_MAX: u64 = 1_000_000;
 /// A quick check compares this many of the newest blocks with their transactions.
 pub const BODIES_QUICK: u64 = 1_000;
@@ -49,7 +49,7 @@ pub enum IssueKind {
     Session,
     /// The stored state tree does not fit the blocks and keys.
     StateTree,
-    /// Executing the blocks again gives another result than their headers contain.
+    /// Replaying the blocks gives a result that differs from their headers.
     Replay,
 }
 
@@ -91,29 +91,29 @@ pub struct Report {
     pub issues: Vec<Issue>,
 }
 
-/// Why there is no report.
+/// Why a check produced no report.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum CheckError {
     /// The vault's row cannot be read.
     #[error(transparent)]
     Query(#[from] QueryError),
-    #[error("the check was stopped")]
+    #[error("integrity check was canceled")]
     Stopped,
-    #[error("the vault has {keys} keys; blocks are replayed up to {max}")]
+    #[error("vault has too many keys to replay its blocks: {keys} (limit {max})")]
     TooManyKeys { keys: u64, max: u64 },
 }
 
 /// Why rows from another node are rejected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Rejection {
-    /// They contradict each other.
+    /// The rows are inconsistent.
     Issue(Issue),
-    /// They cannot be read here, which says nothing about them.
+    /// A local read error, which does not imply that the rows are invalid.
     Read(ReadFault),
 }
 
-/// The number of rows in each family.
+/// The number of rows in each column family.
 pub type RowCounts = [u64; Family::ALL.len()];
 
 /// Which rows are checked.
@@ -172,7 +172,7 @@ enum Halt {
     Enough,
     /// Rows could not be read.
     Fault(ReadFault),
-    /// This issue leaves nothing to compare the next rows with.
+    /// An issue that makes the remaining rows of the pass impossible to check.
     Issue(IssueKind, String),
 }
 
@@ -219,7 +219,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Checks one family after the other. Damage of one does not hide that of the next.
+    /// Checks each column family in turn. Corruption in one does not hide issues in the next.
     fn run(&mut self) -> Result<(), Halt> {
         self.pass(Self::blocks)?;
         self.pass(Self::state)?;

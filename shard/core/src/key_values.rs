@@ -1,7 +1,7 @@
-//! Framing of the records in a snapshot's files, for reading and writing.
+//! Record framing for snapshot files.
 //!
-//! Owns the record headers and the limits that are checked before memory is allocated. Must never check a key or a
-//! value, nor open a file: the caller provides the reader.
+//! Each record has a header with the lengths of its key and value, which are checked against limits before memory is
+//! allocated. Keys and values are opaque, and the caller provides the reader.
 
 use std::io::{self, Read};
 
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_read_as_they_were_written_and_no_other_length_is_accepted() {
+    fn records_round_trip_and_reject_wrong_length() {
         let file = [record(b"a", b"1"), record(b"", b""), record(&[7; 300], &[8; 3])].concat();
         let expected =
             [(b"a".to_vec(), b"1".to_vec()), (Vec::new(), Vec::new()), (vec![7; 300], vec![8; 3])];
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_bounded_by_its_limit_and_by_what_is_there() {
+    fn record_length_is_bounded_by_limit_and_input() {
         let promised = key_value_header(5, RECORD_VALUE_BYTES_MAX);
         assert_eq!(key_value_at(&promised, 0), None);
         assert_eq!(read(&promised, promised.len() as u64), Err(true));

@@ -1,14 +1,14 @@
-//! How a node that should not lead transfers its leadership: when it asks, and whom.
+//! Schedules leadership transfers away from a node that should not lead, with exponential backoff.
 //!
-//! Owns the schedule and the choice of successors, for production and the simulator. Must never decide whether the node
-//! should lead, nor read a clock.
+//! Production and the simulator share this schedule and the choice of transferee. The caller decides whether the node
+//! may lead, and supplies the time.
 
-/// Milliseconds until the next successors are asked; doubled each time,
+/// Initial backoff between transfer attempts, in milliseconds. Doubles with each attempt.
 const ATTEMPT_PAUSE_MIN_MS: u64 = 1_000;
-/// up to this: where no node is better than the others, leadership must not move around forever.
+/// Maximum backoff. If no node is better than the others, leadership must not keep moving around rapidly.
 const ATTEMPT_PAUSE_MAX_MS: u64 = 30_000;
 
-/// The attempts of a node to transfer its leadership to others.
+/// Backoff state of a node's attempts to transfer its leadership.
 #[derive(Debug, Default)]
 pub struct LeadershipTransfers {
     /// `None` while the node may lead.
@@ -44,9 +44,9 @@ impl LeadershipTransfers {
     }
 }
 
-/// The voter among `others` that an attempt asks to lead. Each picks another one, since one may be down. Every round
-/// begins with another one, or two nodes that should not lead, and do not know it of each other, could hand a shard to
-/// each other forever.
+/// Picks the transferee for an attempt from `others`. Each attempt picks a different voter, since one may be down. Each
+/// round starts at a different offset; otherwise two ineligible nodes that are unaware of each other's state could pass
+/// a shard back and forth forever.
 pub(crate) fn successor(others: &[u64], attempt: usize) -> Option<u64> {
     let rounds = attempt.checked_div(others.len())?;
     Some(others[(attempt + rounds) % others.len()])
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_nodes_that_should_not_lead_soon_ask_the_third() {
+    fn successor_rotation_escapes_two_ineligible_nodes() {
         // Nodes 1 and 3 may not lead, and node 3 may have begun with its attempts earlier.
         for (earlier, first) in [(0, 1), (0, 3), (1, 1), (1, 3), (2, 1), (2, 3), (3, 1), (3, 3)] {
             let mut leader = first;
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn attempts_come_at_once_and_then_ever_more_seldom() {
+    fn attempts_start_immediately_and_back_off_exponentially() {
         let mut transfers = LeadershipTransfers::default();
         let mut attempts =
             |seconds: std::ops::RangeInclusive<u64>, may_lead| -> Vec<(u64, usize)> {

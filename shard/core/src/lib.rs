@@ -1,8 +1,8 @@
-//! Everything about a node's shards except disk, sockets, threads and clocks.
+//! The I/O-free core of a node's shards: multi-Raft consensus and the replicated state machine.
 //!
-//! Owns the consensus step ([`NodeCore`]), the replicated log's encoding ([`entry`]), the state machine ([`apply`]) and
-//! the layout of rows ([`rows`]). Must never do I/O, read a clock, use random numbers that were not passed in, or
-//! iterate an unordered map: the simulator runs exactly this code.
+//! It contains the consensus step ([`NodeCore`]), the log encoding ([`entry`]), the state machine ([`apply`]) and the
+//! row layout ([`rows`]). It does no I/O, reads no clock, uses only randomness that is passed in, and never iterates an
+//! unordered map, so the deterministic simulator can run exactly the production code.
 
 pub mod apply;
 pub mod boot;

@@ -1,7 +1,6 @@
-//! All of a node's shards as one state machine: inputs in, effects out, nothing else.
+//! Multi-Raft driver: all of a node's replicas as one deterministic state machine, from inputs to effects.
 //!
-//! Owns the step and the order of work in it. Must never do I/O or read a clock; production and the simulator run the
-//! same step.
+//! A step does no I/O and reads no clock, so production and the simulator run the same code.
 //!
 //! Only awake replicas tick, so the cost of a step does not depend on the number of quiesced ones. A request or message
 //! wakes its replica at once. When a node fails or returns, the replicas that rely on it are woken a few per tick.
@@ -19,11 +18,11 @@ use crate::effects::{
 use crate::peers::{Peers, Ping};
 use crate::replica::{RaftReplica, WakePriority};
 
-/// Most ticks made up for after a stall. More would start elections that only the stall justifies, and end the time in
-/// which followers refuse to vote, which raft counts in ticks (trap 17).
+/// Maximum number of ticks replayed after a stall. More would trigger spurious elections, and would cut short the
+/// period in which followers reject votes, which raft-rs counts in ticks (trap 17).
 const TICK_DEBT_MAX: u64 = 2;
 
-/// Ticks between checks whether this node is catching up: many between two attempts to transfer leadership to it.
+/// Ticks between checks whether this node is catching up. Much shorter than the interval between leadership transfers.
 const LAG_CHECK_TICKS: u32 = 4;
 
 const AWAKE_RUNS: &str = "only running replicas are awake";
@@ -41,16 +40,16 @@ pub struct NodeCore {
     dirty: BTreeSet<ShardId>,
     last_tick_ms: Option<u64>,
     peers: Peers,
-    /// Nodes that take no log entries.
+    /// Nodes that accept no log entries because their disks are full.
     full_nodes: BTreeSet<NodeId>,
     is_catching_up: bool,
     /// This node is ineligible for leadership.
     is_ineligible: bool,
     ticks_since_lag_check: u32,
-    /// Also for shards that start later.
+    /// Preferred leader of each shard, including shards that start later.
     preferred_leaders: BTreeMap<ShardId, ReplicaId>,
-    /// The vote embargo of replicas that start: it covers what they promised in an earlier process, or before they were
-    /// reopened. `None` before the first step.
+    /// End of the vote embargo for newly started replicas. It covers promises that they made in an earlier process, or
+    /// before they were reopened. `None` before the first step.
     embargo_end_ms: Option<u64>,
 }
 
@@ -189,11 +188,11 @@ impl NodeCore {
         }
     }
 
-    /// Ends a replica that was removed from its shard.
+    /// Stops a replica that was removed from its shard.
     fn stop(&mut self, (shard, replica_id): (ShardId, ReplicaId), effects: &mut Effects) {
         match self.visit(shard) {
             Some(replica) if replica.replica_id() == replica_id => replica.stop(),
-            // It ended before, and the node has a new replica of the shard.
+            // That replica has already stopped, and the node has a newer replica of the shard.
             Some(_) => {}
             None => effects.stopped.push(StoppedReplica { shard, replica_id }),
         }
@@ -231,7 +230,7 @@ impl NodeCore {
             .replicas
             .iter()
             .any(|replica| replica.replica_id == boot.replica_id && replica.node == self.node);
-        assert!(here, "a replica is started only on the node that its table names");
+        assert!(here, "the replica table must place the replica on this node");
         let shard = boot.shard;
         if self.shards.contains_key(&shard) {
             return;
@@ -257,7 +256,7 @@ impl NodeCore {
         let Some(replica) = self.shards.get_mut(&message.shard) else { return };
         self.dirty.insert(message.shard);
         replica.resume_timers(&self.peers);
-        // Only from members: leadership is transferred to nobody else, and unknown peers are unlimited in number.
+        // Track only members: leadership is transferred only to them, and the number of unknown peers is unbounded.
         if replica.has_member_on(from) {
             self.peers.heard_member(from, message.is_catching_up);
         }
@@ -292,7 +291,7 @@ impl NodeCore {
         }
     }
 
-    /// Queues the quiesced ones among these shards for which something has changed.
+    /// Queues those of the given shards that are quiesced and have a reason to wake.
     fn queue_wakes(&mut self, shards: Vec<ShardId>) {
         for shard in shards {
             let quiesced = self.shards.get(&shard).filter(|replica| replica.is_quiesced());
@@ -301,7 +300,7 @@ impl NodeCore {
         }
     }
 
-    /// Has the first queued shards checked at the end of the step. Those that have nothing to do stay quiesced.
+    /// Marks the first queued shards for a check at the end of the step. Those with nothing to do stay quiesced.
     fn wake_slice(&mut self) {
         for _ in 0..self.config.wakes_per_tick {
             let Some((_, shard)) = self.wake_queue.pop_first() else { return };
@@ -338,9 +337,9 @@ impl NodeCore {
         }
     }
 
-    /// The replica of a shard for the answer to a request of the core itself.
+    /// Returns the shard's replica, to deliver the completion of work that it requested.
     fn started(&mut self, shard: ShardId) -> &mut RaftReplica {
-        self.visit(shard).expect("a shard's own work is answered only while the shard runs (I6)")
+        self.visit(shard).expect("completions arrive only while the replica is running (I6)")
     }
 }
 

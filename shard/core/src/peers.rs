@@ -1,11 +1,12 @@
 //! Node liveness: one ping per pair of nodes stands in for the heartbeats of all their quiesced shards.
 //!
-//! A node pings the nodes that it shares a running replica with, once per heartbeat interval, and answers the pings of all
-//! others. Any message proves that its sender is live. A node that sends nothing for an election timeout is silent. Like
-//! heartbeats, pings test one direction of a link, and time is counted in ticks, so a stalled node blames no peer.
+//! A node pings the nodes with which it shares a running replica, once per heartbeat interval, and replies to pings
+//! from all others. Any message proves that its sender is live. A node that sends nothing for an election timeout is
+//! unresponsive. Like heartbeats, pings test one direction of a link. Time is counted in ticks, so a stalled node does
+//! not suspect its peers.
 //!
-//! A ping carries the sender's boot counter, because a node can restart faster than it becomes silent, and then does not
-//! run the replicas that others rely on.
+//! A ping carries the sender's boot counter, because a node can restart before it is considered unresponsive, and then
+//! no longer runs the replicas that others rely on.
 //!
 //! Payload: `0x00 ‖ 0x04 ‖ wants reply u8 ‖ boot counter u64`. No encoded Raft message begins with 0.
 
@@ -48,12 +49,12 @@ struct Peer {
     silent_ticks: usize,
     /// From its last ping.
     boot_counter: Option<u64>,
-    /// The quiesced replicas here that rely on its pings.
+    /// The local quiesced replicas that rely on the peer's pings.
     dependents: BTreeSet<ShardId>,
     /// It sent a message as a member of a shard since the last round of pings.
     has_traffic: bool,
     is_reply_due: bool,
-    /// It became silent or live, restarted, or may lead again: its dependents must be checked.
+    /// The peer became unresponsive or live, restarted, or became eligible to lead. Its dependents must be checked.
     has_changed: bool,
 }
 
@@ -110,7 +111,7 @@ impl Peers {
         let peer = self.heard(node);
         peer.has_changed |= peer.boot_counter.replace(ping.boot_counter) != Some(ping.boot_counter);
         peer.is_reply_due |= ping.wants_reply;
-        // Only for members: leadership is transferred to nobody else, and unknown peers are unlimited in number.
+        // Track only members: leadership is transferred only to them, and the number of unknown peers is unbounded.
         if !peer.dependents.is_empty() {
             self.set_lagging(node, is_lagging);
         }

@@ -1,8 +1,8 @@
-//! Reads of a vault: entities, relationships, lists, blocks, at the tip or at an earlier height.
+//! Read queries on a vault: entities, relationships, lists and blocks, at the tip or at an earlier height.
 //!
-//! Owns which vaults and heights can be read, which version of a key a reader sees, and where its value is. Pure over a
-//! consistent view of the rows; must never decide how fresh that view has to be, nor read a clock: the caller provides
-//! the time that decides what has expired.
+//! Historical reads use multi-version records: a key's visible version is either its current row or a history row,
+//! whose value is in the block that wrote it. Queries are pure functions of a consistent view. The caller decides how
+//! fresh that view must be, and supplies the time used for expiry.
 
 mod block;
 mod content;
@@ -115,7 +115,7 @@ pub fn client_sequence(
     client: &str,
 ) -> Result<u64, QueryError> {
     vault_row(view, vault)?;
-    let corrupt = |_| ReadFault::Corrupt { what: "a session row is malformed" };
+    let corrupt = |_| ReadFault::Corrupt { what: "malformed session row" };
     let value = view.get(Family::Sessions, &session_client_key(vault, client))?;
     let row = value.map(|value| ClientRow::decode(&value).map_err(corrupt)).transpose()?;
     Ok(row.map_or(0, |row| row.last_sequence))
@@ -131,16 +131,15 @@ pub fn has_relationship(
     Ok((height, find_current(view, vault, key)?.is_some()))
 }
 
-/// The row of a vault that can be read here. A deleted vault keeps its rows and can be read like any other until it is
-/// purged: code that serves clients checks the row's status first.
+/// Returns the row of a locally readable vault. A deleted vault remains readable until it is purged, so code that
+/// serves clients must check the row's status first.
 pub fn vault_row(view: &dyn StateView, vault: VaultRef) -> Result<VaultRow, QueryError> {
     let row = stored_row(view, vault)?;
     if row.status == VaultStatus::Purged { Err(QueryError::UnknownVault) } else { Ok(row) }
 }
 
-/// Visits the row of every vault that has one here, in order, including purged ones. A row that cannot be read is left
-/// out. It hides no other vault with blocks, even if every scan across it fails because its part of the table is
-/// damaged.
+/// Visits the row of every local vault in order, including purged ones. Unreadable rows are skipped. Even if a corrupt
+/// range makes every scan across it fail, the other vaults that have blocks are still visited.
 pub fn each_vault(
     view: &dyn StateView,
     visit: &mut dyn FnMut(VaultRef, &VaultRow),
@@ -158,7 +157,7 @@ pub fn each_vault(
             return Ok(());
         }
         let Some(vault) = vault_with_blocks_after(view, last)? else { return Ok(()) };
-        // A repair may have written the row again, which a scan does not reach.
+        // A repair may have rewritten the row. A point read finds it even though a scan fails.
         if let Ok(Some(row)) = stored_vault_row(view, vault) {
             visit(vault, &row);
         }
@@ -167,7 +166,7 @@ pub fn each_vault(
     }
 }
 
-/// The first vault after `last` that has blocks here.
+/// Returns the first vault after `last` that has local blocks.
 fn vault_with_blocks_after(
     view: &dyn StateView,
     last: Option<VaultRef>,
@@ -217,13 +216,13 @@ struct Version {
 
 /// The record and value of a current row.
 fn from_latest(row: &[u8]) -> Result<(Record, &[u8]), ReadFault> {
-    let corrupt = ReadFault::Corrupt { what: "a latest row does not begin with a record" };
+    let corrupt = ReadFault::Corrupt { what: "latest row does not start with a record" };
     let split = split_latest(row).and_then(|(record, value)| Some((decode(record)?, value)));
     split.ok_or(corrupt)
 }
 
 fn from_history(row: &[u8]) -> Result<Record, ReadFault> {
-    decode(row).ok_or(ReadFault::Corrupt { what: "a history row is not a record" })
+    decode(row).ok_or(ReadFault::Corrupt { what: "malformed history row" })
 }
 
 fn decode(record: &[u8]) -> Option<Record> {
@@ -300,7 +299,7 @@ impl<'a> Values<'a> {
     fn entity(&mut self, state_key: &[u8], version: Version) -> Result<Entity, ReadFault> {
         let record = version.record;
         let key = StateKey::as_entity(state_key)
-            .ok_or(ReadFault::Corrupt { what: "an entity's state key is malformed" })?;
+            .ok_or(ReadFault::Corrupt { what: "malformed entity state key" })?;
         let value = self.value(state_key, version)?;
         Ok(Entity {
             key: key.to_owned(),
@@ -330,7 +329,7 @@ impl<'a> Values<'a> {
             self.read_from_body(state_key, record)?
         };
         if hash::plain(&value) != record.value_hash {
-            return Err(ReadFault::Corrupt { what: "a superseded value has another hash" });
+            return Err(ReadFault::Corrupt { what: "historical value does not match the hash in its record" });
         }
         Ok(value)
     }
@@ -341,7 +340,7 @@ impl<'a> Values<'a> {
             self.body = Some((height, stored_body(self.view, self.vault, height)?));
         }
         let (_, body) = self.body.as_ref().expect("just read");
-        let corrupt = ReadFault::Corrupt { what: "a block body lacks the value of its record" };
+        let corrupt = ReadFault::Corrupt { what: "block body is missing the value of its record" };
         let transactions = decode_body(body).map_err(|_| corrupt.clone())?;
         let bytes = transactions.get(record.modified_tx as usize).ok_or(corrupt.clone())?;
         let transaction = Transaction::decode(bytes).map_err(|_| corrupt.clone())?;

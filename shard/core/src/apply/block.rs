@@ -1,8 +1,8 @@
-//! Building one block of one vault from one log entry, and sealing it.
+//! Builds and seals the block that one log entry adds to one vault.
 //!
-//! Owns the order of a block's transactions, everything that its header commits to, and which idempotency keys the
-//! vault keeps after it. Must never skip a step on one replica only: the header is the same everywhere, and so are the
-//! keys, whose eviction depends only on the order and the times of blocks.
+//! Sealing computes everything that the header commits to and evicts old idempotency keys. Both steps are
+//! deterministic: eviction depends only on the order and timestamps of blocks, so all replicas agree on the header and
+//! on the keys.
 
 use ledger_proof::block_log::FLAG_RECOVERY;
 use ledger_proof::transaction::AppliedOperation;
@@ -18,7 +18,7 @@ use crate::stored::{StoredState, stored_transactions};
 use crate::view::StateView;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Most blocks whose keys one new block evicts because of their age.
+/// Maximum number of blocks whose idempotency keys one new block evicts by age.
 const AGED_BLOCKS_PER_BLOCK: u32 = 8;
 /// A key is kept for at least this many blocks, unless there are too many keys: the time between two blocks counts as
 /// at most the retention divided by this. A clock that jumps therefore cannot expire keys early.
@@ -46,7 +46,7 @@ impl BlockBuilder {
         BlockBuilder {
             height: row.log_size,
             position: EntryPosition { timestamp_ns, ..entry },
-            // Only a guess is later than the block's time. Verifiers would not accept it.
+            // Only an estimated entry time can exceed the block time, and verifiers would reject it.
             entry_time_ns: entry.timestamp_ns.min(timestamp_ns),
             rules,
             transactions: Vec::new(),
@@ -71,9 +71,9 @@ impl BlockBuilder {
         }
     }
 
-    /// Marks the block as that of a recovery, which must be its only operation.
+    /// Marks the block as a recovery block. The recovery must be its only operation.
     pub(crate) fn mark_recovery(&mut self) {
-        assert!(self.is_empty(), "a recovery is alone in its block");
+        assert!(self.is_empty(), "a recovery must be the only transaction in its block");
         self.flags = FLAG_RECOVERY;
     }
 
@@ -91,12 +91,12 @@ impl BlockBuilder {
         self.entry_time_ns
     }
 
-    /// True if no transaction is committed; then no block is made.
+    /// True if no transaction has committed, in which case no block is produced.
     pub(crate) fn is_empty(&self) -> bool {
         self.transactions.is_empty()
     }
 
-    /// Executes a transaction's operations on the state that earlier ones left: all or none.
+    /// Executes a transaction's operations atomically, on top of the block's earlier transactions.
     pub(crate) fn execute(
         &self,
         slots: &mut Slots,
@@ -112,7 +112,7 @@ impl BlockBuilder {
 
     /// Adds an executed transaction; returns its index and its outcomes.
     pub(crate) fn push(&mut self, transaction: &Transaction) -> (u32, Vec<Outcome>) {
-        assert!(!transaction.operations.is_empty(), "a transaction changes something");
+        assert!(!transaction.operations.is_empty(), "a transaction must have at least one operation");
         let tx_index = self.next_index();
         let expiries = transaction.operations.iter().filter_map(expiry_of);
         self.soonest_expiry = self.soonest_expiry.into_iter().chain(expiries).min();
@@ -122,10 +122,10 @@ impl BlockBuilder {
         (tx_index, outcomes_of(transaction))
     }
 
-    /// An earlier transaction of the block, which a session row names.
+    /// Returns an earlier transaction of this block that a session row refers to.
     pub(crate) fn transaction(&self, tx_index: u32) -> Result<Transaction, ReadFault> {
         let bytes = self.transactions.get(tx_index as usize);
-        let what = "a session row names a transaction that its block lacks";
+        let what = "session row refers to a transaction that is missing from its block";
         bytes.and_then(|bytes| Transaction::decode(bytes).ok()).ok_or(ReadFault::Corrupt { what })
     }
 
@@ -145,7 +145,7 @@ impl BlockBuilder {
         view: &dyn StateView,
         output: &mut ApplyOutput,
     ) -> Result<(), ReadFault> {
-        assert!(!self.is_empty(), "a block has a transaction");
+        assert!(!self.is_empty(), "cannot seal an empty block");
         let vault = batch.vault();
         self.seal_state(batch, view, output)?;
         let tx_count = self.next_index();
@@ -167,7 +167,7 @@ impl BlockBuilder {
             term: self.position.term,
             index: self.position.index,
         };
-        assert!(header.follows_in_time(state.row.block_time_ns), "verifiers would reject its time");
+        assert!(header.follows_in_time(state.row.block_time_ns), "block timestamp would be rejected by verifiers");
         let header_bytes = header.encode();
         let block_hash = hash::leaf(&header_bytes);
         state.append_to_log(vault, block_hash, &mut output.rows);
@@ -235,7 +235,7 @@ pub(crate) fn outcomes_of(transaction: &Transaction) -> Vec<Outcome> {
     transaction.operations.iter().map(outcome).collect()
 }
 
-/// How long and how many idempotency keys a vault keeps. The same on every replica.
+/// Retention limits for a vault's idempotency keys. Must be equal on all replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SessionLimits {
     /// Time after which a key expires.
@@ -282,7 +282,7 @@ fn evict_keys(
         let floor = state.row.session_floor_height;
         if floor > state.row.height {
             return Err(ReadFault::Corrupt {
-                what: "a vault has more session rows than its blocks",
+                what: "vault counts more session rows than its blocks contain",
             });
         }
         if state.row.session_rows <= limits.rows_max {
@@ -301,7 +301,7 @@ fn evict_keys(
         row.session_rows = row
             .session_rows
             .checked_sub(forgotten)
-            .ok_or(ReadFault::Corrupt { what: "a vault has fewer session rows than its blocks" })?;
+            .ok_or(ReadFault::Corrupt { what: "vault counts fewer session rows than its blocks contain" })?;
         raise_session_floor(batch, limits, view)?;
     }
 }
@@ -362,7 +362,7 @@ fn floor_time_ns(batch: &mut VaultBatch, view: &dyn StateView) -> Result<u64, Re
     Ok(time_ns)
 }
 
-/// Removes the keys of a block; returns how many it had.
+/// Removes the idempotency keys of a block and returns their number.
 fn forget_block(
     batch: &mut VaultBatch,
     height: u64,

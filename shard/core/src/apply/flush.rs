@@ -1,8 +1,8 @@
-//! Writing a vault's state tree to its pages, and the deletion of old rows that follows.
+//! Flushes a vault's state tree to pages and prunes old history.
 //!
-//! Owns the lowest height at which the vault can be read, and the order in which rows are deleted that only heights
-//! below it needed. Must never delete a row that a read at or above the floor uses, nor one that the vault needs for
-//! recovery after a crash.
+//! The history floor is the lowest height at which a vault can be read. Pruning raises it and deletes the rows that
+//! only lower heights needed. It never deletes a row that a read at or above the floor uses, or that crash recovery
+//! needs.
 
 use ledger_proof::{PageWrite, ReadFault};
 use ledger_types::VaultRef;
@@ -16,8 +16,8 @@ use crate::stored::{Anchors, stored_body, superseded_by};
 use crate::view::{Family, RowWrite, StateView};
 
 impl LoadedVault {
-    /// Writes the tree's changed pages; then deletes rows that the vault does not need any more. `view` is the store
-    /// with every earlier batch written; the vault's row must go into the same batch.
+    /// Writes the tree's dirty pages, then prunes obsolete rows. `view` must include the writes of all earlier batches,
+    /// and the vault's row must be written in the same batch.
     pub(super) fn flush(
         &mut self,
         vault: VaultRef,
@@ -41,7 +41,7 @@ impl LoadedVault {
         };
         let anchor = self.tree.flush(self.row.height, |page| match page {
             PageWrite::Put { id, height, bytes } => {
-                debug_assert!(id != 0 && id != u64::MAX, "keys of other rows begin with these");
+                debug_assert!(id != 0 && id != u64::MAX, "these page IDs are reserved as key prefixes of other rows");
                 put(tree_page_key(vault, id, height), bytes);
             }
             PageWrite::Retire { id, height } => {
@@ -64,8 +64,9 @@ impl LoadedVault {
     }
 }
 
-/// Most rows that one flush deletes, or twice the changed keys that it writes if that is more: a vault is pruned at
-/// least as fast as it grows. The rows of one block or one flush are deleted together and may exceed the limit.
+/// Delete budget of one flush. It rises to twice the number of flushed keys if that is larger, so that a vault is
+/// pruned at least as fast as it grows. The rows of one block or one flush are deleted together and may exceed the
+/// budget.
 const DELETES_MIN: u64 = 1024;
 
 /// How many heights below the tip stay readable: the smaller of the node's setting and the vault's retention, which
@@ -80,12 +81,12 @@ struct Pruning<'a> {
     vault: VaultRef,
     view: &'a dyn StateView,
     rows: &'a mut Vec<RowWrite>,
-    /// Rows that may still be deleted.
+    /// Remaining delete budget, in rows.
     left: u64,
 }
 
 impl<'a> Pruning<'a> {
-    /// Follows a flush that wrote `flushed_keys`. `view` is the store with every earlier batch written.
+    /// Starts pruning after a flush of `flushed_keys` keys. `view` must include the writes of all earlier batches.
     fn new(
         vault: VaultRef,
         flushed_keys: u64,
@@ -95,8 +96,8 @@ impl<'a> Pruning<'a> {
         Pruning { vault, view, rows, left: DELETES_MIN.max(flushed_keys.saturating_mul(2)) }
     }
 
-    /// Raises the floor as far as both the vault's own retention and this node's `history_blocks` allow, and as the
-    /// delete limit permits. Returns the floor, which never goes back.
+    /// Raises the floor as far as the vault's retention, this node's `history_blocks` and the delete budget allow.
+    /// Returns the new floor, which never decreases.
     fn raise_floor(
         mut self,
         row: &VaultRow,
@@ -107,7 +108,7 @@ impl<'a> Pruning<'a> {
         let history_blocks = heights_below_tip(history_blocks, row.retention_blocks);
         let history_blocks = history_blocks.filter(|_| self.vault != VaultRef::SYSTEM);
         let Some(history_blocks) = history_blocks else { return Ok(floor) };
-        // What this batch wrote is not in the view yet and waits for the next flush.
+        // This batch's writes are not in the view yet; the next flush prunes them.
         let Some(stored) = stored_vault_row(self.view, self.vault)? else { return Ok(floor) };
         let target = row.height.saturating_sub(history_blocks).min(stored.height);
         let budget = self.left;
@@ -158,13 +159,13 @@ impl<'a> Pruning<'a> {
             keys.push(key.to_vec());
             true
         })?;
-        // Each page with the row that retired it, and the anchor.
+        // Two deletes per page (the page and its retirement row), plus the anchor.
         let deletes = (keys.len() as u64).saturating_mul(2).saturating_add(1);
         self.left = self.left.saturating_sub(deletes);
         for key in keys {
             let Some(TreeRow::Retired(RetiredPage { id, height, .. })) = split_tree_key(&key)
             else {
-                let what = "the key of a retired page is malformed";
+                let what = "malformed key of a retired page";
                 return Err(ReadFault::Corrupt { what });
             };
             self.delete(Family::Tree, tree_page_key(self.vault, id, height));

@@ -1,6 +1,6 @@
-//! A new vault: its first block, and what is stored with it.
+//! Vault genesis: the first block and the initial rows of a new vault.
 //!
-//! Owns the state that every vault begins with. Must never depend on anything but the vault and the place of its entry.
+//! The initial state depends only on the vault and the log position of the entry that creates it.
 
 use ledger_proof::block_log::HEADER_LEN;
 use ledger_proof::{
@@ -15,14 +15,14 @@ use crate::rows::{
 };
 use crate::view::RowWrite;
 
-/// A vault at its genesis: the state, the first header, and what is stored with it.
+/// A vault at genesis: its state, first header and initial rows.
 pub(crate) struct NewVault {
     pub state: Box<LoadedVault>,
     pub header: BlockHeader,
     pub header_bytes: [u8; HEADER_LEN],
     /// The descriptor's key and row.
     pub descriptor: (StateKey, Vec<u8>),
-    /// The row in the owned table.
+    /// The row in the shard's ownership table.
     pub owned: RowWrite,
 }
 
@@ -94,8 +94,8 @@ pub(crate) fn born(
     NewVault { state: Box::new(state), header, header_bytes, descriptor, owned }
 }
 
-/// The rows of a vault whose first entry is in no log: `_system`. `position` names the owner shard, the entry's term
-/// and index, and the genesis time.
+/// Returns the initial rows of `_system`, the only vault that no log entry creates. `position` gives the owner shard,
+/// the term, the index and the genesis time.
 pub fn genesis_rows(
     vault: VaultRef,
     owner_epoch: OwnerEpoch,

@@ -1,7 +1,8 @@
-//! What operations do to a vault's state keys, and the rows of the keys that a batch touches.
+//! Executes operations against a vault's state keys.
 //!
-//! Owns outcomes, conditions, reads-your-writes inside a batch, rolling back a failed transaction, and the records that
-//! a block writes. Must never touch sessions or blocks.
+//! A batch buffers the rows of all keys that it touches in slots. This gives read-your-writes within the batch, and an
+//! undo log rolls back a transaction whose condition fails. Sealing a block turns the changed slots into records.
+//! Sessions and blocks are handled elsewhere.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +17,17 @@ use crate::view::{Family, RowWrite};
 /// The condition that did not hold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailedCondition {
-    /// The entity had to be absent.
+    /// The entity exists but was expected to be absent.
     KeyExists,
-    /// The entity had to be present.
+    /// The entity is absent but was expected to exist.
     KeyNotFound,
-    /// The entity had to have another version.
+    /// The entity's version differs from the expected one.
     VersionMismatch,
-    /// The entity had to have another value.
+    /// The entity's value differs from the expected one.
     ValueMismatch,
 }
 
-/// Why a transaction has no effect.
+/// The failed condition that aborted a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConditionFailure {
     /// The operation's index in the transaction, from 0.
@@ -41,7 +42,7 @@ pub struct ConditionFailure {
     pub current_value: Option<Vec<u8>>,
 }
 
-/// Where in the vault's history an operation runs.
+/// The position in the vault's history at which an operation executes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
     /// Height of the block being built.
@@ -53,7 +54,7 @@ pub(crate) struct Moment {
     pub reports_expired: bool,
 }
 
-/// Executes the operations of a transaction in order: all of them or, at the first failed condition, none.
+/// Executes the operations of a transaction in order. The first failed condition rolls back all of them.
 pub(crate) fn execute(
     slots: &mut Slots,
     operations: Vec<Operation>,
@@ -100,7 +101,7 @@ fn run(
     }
 }
 
-/// The key as conditions and outcomes see it: expired counts as absent.
+/// Returns the key's row, treating an expired entity as absent.
 fn visible(slots: &Slots, target: Target, moment: Moment) -> Option<&LiveRow> {
     slots.live(target.slot).filter(|live| !live.is_expired(moment.now_s))
 }
@@ -176,7 +177,7 @@ fn create(slots: &mut Slots, target: Target, moment: Moment) -> Outcome {
 
 fn remove(slots: &mut Slots, target: Target, moment: Moment) {
     slots.replace(target.slot, None, moment.tx_index);
-    // A relationship has both its keys. But no hash says so, and a snapshot of another node may lack one.
+    // A relationship normally has both keys, but no hash enforces that, so another node's snapshot may lack one.
     if let Some(twin) = target.twin.filter(|&twin| slots.live(twin).is_some()) {
         slots.replace(twin, None, moment.tx_index);
     }
@@ -260,7 +261,7 @@ impl LiveRow {
     }
 
     fn from_row(row: Vec<u8>) -> Result<LiveRow, ReadFault> {
-        let corrupt = ReadFault::Corrupt { what: "a latest row does not begin with a record" };
+        let corrupt = ReadFault::Corrupt { what: "latest row does not start with a record" };
         let record = row.get(..RECORD_LEN).and_then(|bytes| Record::decode(bytes).ok());
         let Record { created_height, modified_height, expires_at, .. } = record.ok_or(corrupt)?;
         Ok(LiveRow { created_height, modified_height, expires_at, row })
@@ -280,7 +281,7 @@ impl LiveRow {
     }
 }
 
-/// One touched state key.
+/// Buffered state of one key that the batch touches.
 #[derive(Debug)]
 struct Slot {
     key: StateKey,
@@ -299,7 +300,7 @@ struct BlockChange {
     tx_index: u32,
 }
 
-/// How to undo one change of the transaction being executed.
+/// Undo log entry for one change of the current transaction.
 #[derive(Debug)]
 struct Undo {
     slot: u32,
@@ -307,7 +308,7 @@ struct Undo {
     block_change: Option<BlockChange>,
 }
 
-/// What a block did to a state key.
+/// The change that a block made to a state key.
 #[derive(Debug)]
 pub(crate) struct KeyChange {
     slot: u32,
@@ -349,7 +350,7 @@ impl Slots {
         if let Some(&slot) = self.index.get(&key) {
             return slot;
         }
-        let number = u32::try_from(self.slots.len()).expect("a round touches few keys");
+        let number = u32::try_from(self.slots.len()).expect("a batch touches fewer than 2^32 keys");
         self.index.insert(key.clone(), number);
         let (live, block_change) = (None, None);
         self.slots.push(Slot { key, loaded: false, live, block_change, changed_in_batch: false });
@@ -363,7 +364,7 @@ impl Slots {
         keys.extend(unloaded.map(|(key, _)| latest_key(vault, key.as_bytes())));
     }
 
-    /// Stores the rows that [`Slots::wanted`] asked for, in its order.
+    /// Stores the rows that [`Slots::wanted`] requested, in the same order.
     pub(crate) fn fill(
         &mut self,
         rows: &mut dyn Iterator<Item = Option<Vec<u8>>>,
@@ -371,7 +372,7 @@ impl Slots {
         for &number in self.index.values() {
             let slot = &mut self.slots[number as usize];
             if !slot.loaded {
-                let row = rows.next().expect("one answer for each wanted row");
+                let row = rows.next().expect("one value per requested row");
                 slot.live = row.map(LiveRow::from_row).transpose()?;
                 slot.loaded = true;
             }
@@ -433,7 +434,7 @@ impl Slots {
 
     /// Seals the block: fills in the records of the keys that it changed, and returns the changes in key order.
     pub(crate) fn seal(&mut self, height: u64) -> Vec<KeyChange> {
-        assert!(self.undo.is_empty(), "no transaction is half-way");
+        assert!(self.undo.is_empty(), "cannot seal during a transaction");
         let mut numbers = std::mem::take(&mut self.in_block);
         numbers.sort_unstable_by(|left, right| {
             self.slots[*left as usize].key.cmp(&self.slots[*right as usize].key)
@@ -441,7 +442,7 @@ impl Slots {
         let mut changes = Vec::with_capacity(numbers.len());
         for number in numbers {
             let slot = &mut self.slots[number as usize];
-            let change = slot.block_change.take().expect("the list names changed slots");
+            let change = slot.block_change.take().expect("listed slots have a block change");
             let BlockChange { before, tx_index } = change;
             let after = slot.live.as_mut().map(|live| {
                 assert_eq!(
@@ -472,7 +473,7 @@ impl Slots {
         &self.slots[change.slot as usize].key
     }
 
-    /// The row that keeps the record that a block replaced or removed, if there was one.
+    /// Returns the history row for the record that a block replaced or removed, if there was one.
     pub(crate) fn history_row(
         &self,
         vault: VaultRef,

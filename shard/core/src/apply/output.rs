@@ -1,6 +1,4 @@
-//! What a batch produces: rows to write, results, blocks, or the reason why the replica must stop.
-//!
-//! Owns the types. Must never have behavior.
+//! Output types of apply: row writes, command results, new blocks and fatal errors.
 
 use ledger_proof::ReadFault;
 use ledger_proof::encoding::DecodeError;
@@ -11,25 +9,25 @@ use crate::command::result::CommandResult;
 use crate::command::system::result::SystemFault;
 use crate::view::RowWrite;
 
-/// Why a replica must stop. Never returned to a client.
+/// A fatal error that stops the replica. Never returned to a client.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum ApplyFault {
     /// Stored state could not be read.
     #[error(transparent)]
     Read(#[from] ReadFault),
     #[error("shard {0} has no state on this node")]
     UnknownShard(ShardId),
-    #[error("shard {shard}: entry {found} comes after entry {applied}")]
+    #[error("shard {shard}: log gap: entry {found} follows applied entry {applied}")]
     Gap { shard: ShardId, applied: u64, found: u64 },
-    /// An entry or a command in it cannot be read.
+    /// An entry or one of its commands failed to decode.
     #[error("shard {shard}, entry {index}: {source}")]
     Decode { shard: ShardId, index: u64, source: DecodeError },
     #[error("shard {shard}, entry {index}: feature level {level} is newer than this build")]
     FeatureLevel { shard: ShardId, index: u64, level: u16 },
     #[error("shard {shard}, entry {index}: unknown command kind {kind}")]
     UnknownCommand { shard: ShardId, index: u64, kind: u8 },
-    #[error("shard {shard}, entry {index}: a change of members came without its outcome")]
+    #[error("shard {shard}, entry {index}: configuration change is missing its resulting membership")]
     Members { shard: ShardId, index: u64 },
     /// A `_system` command cannot be planned.
     #[error(transparent)]
@@ -43,7 +41,7 @@ pub struct CommandReply {
     pub shard: ShardId,
     /// The entry.
     pub index: u64,
-    /// The command's place in the entry.
+    /// The command's index within the entry.
     pub position: u32,
     /// The result.
     pub result: CommandResult,
@@ -66,8 +64,8 @@ pub struct NewBlock {
     pub soonest_expiry: Option<u64>,
 }
 
-/// A checkpoint that was recorded for a vault. Whoever writes the batch checks its root against this replica's log once
-/// the rows can be read.
+/// A checkpoint that was recorded for a vault. After writing the batch, the caller checks its root against the local
+/// block log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordedCheckpoint {
     /// The vault.

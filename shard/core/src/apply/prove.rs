@@ -1,6 +1,6 @@
-//! Proofs of a vault's tip: header, its place in the block log, and what the state tree holds for keys and lists.
+//! Proofs at a vault's tip: the header, its inclusion in the block log, and state proofs for keys and lists.
 //!
-//! Owns how the in-memory trees are used for them. Must never run during a batch.
+//! These use the cached in-memory trees, so they can only run between batches.
 
 use ledger_types::{StateKey, VaultRef};
 
@@ -11,8 +11,8 @@ use crate::rows::VaultStatus;
 use crate::view::StateView;
 
 impl Applier {
-    /// Proves a vault's tip and what it holds for `keys`. `view` is the store with every batch written.
-    /// Errors if there is no such vault, or if `known_size` is beyond the tip.
+    /// Proves a vault's tip and the state of `keys`. `view` must include the writes of all batches. Fails if the vault
+    /// does not exist, or if `known_size` is beyond the tip.
     pub fn prove(
         &mut self,
         vault: VaultRef,
@@ -59,7 +59,7 @@ impl Applier {
         view: &dyn StateView,
         work: impl FnOnce(&mut LoadedVault) -> Result<T, QueryError>,
     ) -> Result<T, QueryError> {
-        assert!(!self.is_ahead, "proofs are made between rounds");
+        assert!(!self.is_ahead, "cannot build a proof while a batch is unwritten");
         let mut state = match self.cache.take(vault) {
             Some(state) => state,
             None => LoadedVault::load(vault, view)?.ok_or(QueryError::UnknownVault)?,

@@ -8,7 +8,7 @@ use ledger_types::VaultRef;
 use crate::rows::{Family, SessionsRow, decode_sessions_row, session_client_key, session_key};
 use crate::view::RowWrite;
 
-/// A row of the `sessions` family, as loaded and as changed since.
+/// A buffered row of the `sessions` column family.
 #[derive(Debug, Default)]
 struct SessionSlot {
     row: Option<SessionsRow>,
@@ -47,7 +47,7 @@ impl Sessions {
     fn register(&mut self, key: Vec<u8>) -> u32 {
         let slots = &mut self.slots;
         *self.index.entry(key).or_insert_with(|| {
-            let number = u32::try_from(slots.len()).expect("a round touches few sessions");
+            let number = u32::try_from(slots.len()).expect("a batch touches fewer than 2^32 sessions");
             slots.push(SessionSlot::default());
             number
         })
@@ -60,16 +60,16 @@ impl Sessions {
         keys.extend(unloaded.map(|(key, _)| key.clone()));
     }
 
-    /// Stores the rows that [`Sessions::wanted`] asked for, in its order.
+    /// Stores the rows that [`Sessions::wanted`] requested, in the same order.
     pub(super) fn fill(
         &mut self,
         values: &mut dyn Iterator<Item = Option<Vec<u8>>>,
     ) -> Result<(), ReadFault> {
-        let corrupt = |_| ReadFault::Corrupt { what: "a session row is malformed" };
+        let corrupt = |_| ReadFault::Corrupt { what: "malformed session row" };
         for (key, &number) in &self.index {
             let slot = &mut self.slots[number as usize];
             if !slot.loaded {
-                let value = values.next().expect("one answer for each wanted row");
+                let value = values.next().expect("one value per requested row");
                 let row = value.map(|value| decode_sessions_row(key, &value).map_err(corrupt));
                 (slot.row, slot.loaded) = (row.transpose()?, true);
             }
@@ -77,7 +77,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// The row now.
+    /// Returns the current row.
     pub(crate) fn get(&self, number: u32) -> Option<SessionsRow> {
         let slot = &self.slots[number as usize];
         assert!(slot.loaded, "rows are loaded before writes run");

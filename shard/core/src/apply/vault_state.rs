@@ -1,10 +1,11 @@
-//! A vault's state in memory: its row, the frontier of its block log and its state tree; during a batch also the rows
-//! that the batch touches, and its blocks.
+//! In-memory vault state and its LRU cache.
 //!
-//! Owns how a state is loaded and recovered after a crash, what later entries of a batch see of earlier ones, and when
-//! a state is evicted: all vaults share one budget. An evicted vault is read back on its next use, so eviction never
-//! affects rows that replicas compare. Must never be the only copy of anything, check a transaction, or decide which
-//! session rows are kept.
+//! A loaded vault consists of its row, the frontier of its block log and its state tree. Loading replays the blocks
+//! above the tree's anchor, which is also how the tree recovers from a crash. During a batch, `VaultBatch` buffers the
+//! touched rows and new blocks, so that later entries see the effects of earlier ones.
+//!
+//! All vaults share one memory budget. The cache is never the only copy of any data: an evicted vault is reloaded on
+//! its next use, so eviction cannot affect replicated state.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ use crate::rows::{
 use crate::stored::{StoredLog, StoredState, add_changed_keys, stored_body, stored_header};
 use crate::view::{RowWrite, StateView};
 
-/// Keys that a recovering tree applies at once.
+/// Maximum number of keys that tree recovery reconciles at once.
 const RECONCILE_KEYS_MAX: usize = 16_384;
 /// Estimated page bytes per changed key, to bound the bytes that a flush writes.
 const PAGE_BYTES_PER_KEY: u64 = 300;
@@ -33,9 +34,9 @@ const PAGE_BYTES_PER_KEY: u64 = 300;
 const FIXED_BYTES: usize = 1024;
 /// Estimated memory of a header with its inclusion path.
 const PROVED_TIP_BYTES: usize = 1024;
-/// Most vaults that one batch flushes to make room.
+/// Maximum number of vaults that one batch flushes to free memory.
 const FLUSHES_PER_BATCH: usize = 64;
-/// Most vaults that one batch considers for eviction.
+/// Maximum number of vaults that one batch considers for eviction.
 const TRIMS_PER_BATCH: usize = 256;
 /// Trees smaller than this, in bytes, are kept or dropped as a whole.
 const PARTIAL_BYTES_MIN: usize = 64 * 1024;
@@ -70,13 +71,13 @@ impl LoadedVault {
         }
         let frontier = Frontier::load(row.log_size, &StoredLog { view, vault })?;
         if frontier.root() != row.log_root {
-            return Err(ReadFault::Corrupt { what: "the block log has another root than its row" });
+            return Err(ReadFault::Corrupt { what: "block log root does not match the vault row" });
         }
         let mut tree = StateTree::open(&row.tree_anchor);
         let keys_since_flush = catch_up(&mut tree, vault, &row, view)?;
         if tree.root() != row.state_root || tree.leaf_count() != row.state_keys {
             return Err(ReadFault::Corrupt {
-                what: "the state tree has another root than its row",
+                what: "state tree root does not match the vault row",
             });
         }
         Ok(Some(Box::new(LoadedVault {
@@ -119,7 +120,7 @@ impl LoadedVault {
         block: Digest,
         rows: &mut Vec<RowWrite>,
     ) {
-        assert_eq!(self.frontier.size(), self.row.log_size, "the next block goes to the log's end");
+        assert_eq!(self.frontier.size(), self.row.log_size, "block log frontier must match the vault row");
         self.frontier.append(block, |level, index, node| {
             if level > 0 {
                 let key = block_log_node_key(vault, LogNodeRow { level, index });
@@ -132,16 +133,16 @@ impl LoadedVault {
     }
 }
 
-/// The write of a vault's own row.
+/// Returns the write for a vault's row.
 pub(crate) fn vault_row(vault: VaultRef, state: &LoadedVault) -> RowWrite {
     if state.row.status != VaultStatus::Purged {
-        assert_eq!(state.row.contradiction(), None, "every replica could load the row again");
+        assert_eq!(state.row.contradiction(), None, "an inconsistent vault row could not be loaded again");
     }
     let value = Some(state.row.encode());
     RowWrite { family: Family::Vaults, key: vault_row_key(vault), value }
 }
 
-/// Updates the keys that blocks above the anchor changed from their rows; returns how many.
+/// Reconciles the tree with the keys that blocks above the anchor changed. Returns the number of keys.
 fn catch_up(
     tree: &mut StateTree,
     vault: VaultRef,
@@ -182,7 +183,7 @@ pub(crate) struct VaultBatch {
     /// Idempotency-key rows that the current block adds.
     pub new_session_rows: u64,
     blocks: BTreeMap<u64, BatchBlock>,
-    /// The lines of the shards' tables that the batch has changed.
+    /// Ownership table rows that the batch has changed, by shard.
     lines: BTreeMap<ShardId, OwnedRow>,
 }
 
@@ -213,7 +214,7 @@ impl VaultBatch {
 
     /// Sets the vault's state; `None` if there is no such vault.
     pub(crate) fn set_state(&mut self, state: Option<Box<LoadedVault>>) {
-        assert!(!self.looked_up, "a second look would undo the changes of the batch");
+        assert!(!self.looked_up, "loading twice would discard the changes of the batch");
         self.looked_up = true;
         self.state = state;
     }
@@ -225,25 +226,25 @@ impl VaultBatch {
     }
 
     /// The row of a vault that exists.
-    #[expect(clippy::expect_used, reason = "the owner check refuses commands for a missing vault")]
+    #[expect(clippy::expect_used, reason = "the owner check rejects commands for a missing vault")]
     pub(crate) fn row(&self) -> &VaultRow {
         &self.state().expect("only an existing vault is read").row
     }
 
-    /// True of a vault that exists and is purged.
+    /// True if the vault exists and is purged.
     pub(crate) fn is_purged(&self) -> bool {
         self.state().is_some_and(|state| state.row.status == VaultStatus::Purged)
     }
 
     /// The state of a vault that exists; marks it as changed.
-    #[expect(clippy::expect_used, reason = "the owner check refuses commands for a missing vault")]
+    #[expect(clippy::expect_used, reason = "the owner check rejects commands for a missing vault")]
     pub(crate) fn state_mut(&mut self) -> &mut LoadedVault {
         self.changed = true;
         self.state.as_deref_mut().expect("only an existing vault is changed")
     }
 
     /// Takes the state of an existing vault out for a change; [`VaultBatch::return_state`] must follow.
-    #[expect(clippy::expect_used, reason = "the owner check refuses commands for a missing vault")]
+    #[expect(clippy::expect_used, reason = "the owner check rejects commands for a missing vault")]
     pub(crate) fn take_state(&mut self) -> Box<LoadedVault> {
         self.state.take().expect("only an existing vault is changed")
     }
@@ -255,9 +256,9 @@ impl VaultBatch {
         self.state = Some(state);
     }
 
-    /// Removes the stored rows of a purged vault, and those that this batch was about to write. `output` holds the
-    /// vault's own share of the batch only. Uses one range delete per family, so the cost does not depend on the
-    /// vault's size.
+    /// Deletes the stored rows of a purged vault and discards its pending writes. `output` must contain only this
+    /// vault's part of the batch. Uses one range delete per column family, so the cost does not depend on the vault's
+    /// size.
     pub(crate) fn erase(&mut self, output: &mut ApplyOutput) {
         assert!(self.is_purged(), "only the rows of a purged vault are deleted");
         let row = self.row().purged();
@@ -269,11 +270,12 @@ impl VaultBatch {
         output.erased.push(self.vault);
     }
 
-    /// The vault's line in a shard's table, which depends on the shard's log alone: on every replica it is the same
-    /// after the same entry, whatever other shards have done to the vault since. `None` if the shard never had it.
+    /// Returns the vault's row in a shard's ownership table, or `None` if the shard never owned it. The row depends
+    /// only on that shard's log, so all replicas agree on it after the same entry, regardless of what other shards have
+    /// done to the vault since.
     ///
-    /// Errors if the shard has adopted the vault and finds the row of an earlier owner. Other replicas apply what this
-    /// one would refuse.
+    /// Fails if the shard has adopted the vault but the vault's row is still that of an earlier owner. Continuing would
+    /// reject commands that other replicas apply.
     pub(crate) fn owned_row(
         &self,
         shard: ShardId,
@@ -282,7 +284,7 @@ impl VaultBatch {
         if let Some(state) = self.state()
             && state.row.owner == shard
         {
-            // They change together, which saves a read for every write.
+            // Both rows change together, so deriving one from the other saves a read per write.
             return Ok(Some(state.row.owned_row()));
         }
         if let Some(line) = self.lines.get(&shard) {
@@ -292,24 +294,24 @@ impl VaultBatch {
         if let (Some(state), Some(line)) = (self.state(), line)
             && line.is_after(&state.row)
         {
-            let what = "the row of an adopted vault is that of an earlier owner";
+            let what = "adopted vault still has the row of an earlier owner";
             return Err(ReadFault::Corrupt { what });
         }
         Ok(line)
     }
 
-    /// The vault's line in a shard's table as it was before the batch.
+    /// Returns the vault's row in a shard's ownership table as stored before the batch.
     pub(super) fn stored_line(
         &self,
         shard: ShardId,
         view: &dyn StateView,
     ) -> Result<Option<OwnedRow>, ReadFault> {
-        let corrupt = |_| ReadFault::Corrupt { what: "an owned row is malformed" };
+        let corrupt = |_| ReadFault::Corrupt { what: "malformed ownership row" };
         let stored = view.get(Family::Vaults, &owned_row_key(shard, self.vault))?;
         stored.map(|line| OwnedRow::decode(&line).map_err(corrupt)).transpose()
     }
 
-    /// Changes the vault's line in a shard's table.
+    /// Updates the vault's row in a shard's ownership table.
     pub(crate) fn set_owned_row(
         &mut self,
         shard: ShardId,
@@ -321,7 +323,7 @@ impl VaultBatch {
         rows.push(RowWrite { family: Family::Vaults, key, value: Some(line.encode()) });
     }
 
-    /// Writes the row of an existing vault and its line in the owner's table as they are.
+    /// Rewrites an existing vault's row and its row in the owner's ownership table, unchanged.
     pub(crate) fn write_rows_again(&mut self, rows: &mut Vec<RowWrite>) {
         let row = &self.state_mut().row;
         let (owner, line) = (row.owner, row.owned_row());
@@ -345,7 +347,7 @@ impl VaultBatch {
         height: u64,
         view: &dyn StateView,
     ) -> Result<BlockHeader, ReadFault> {
-        let corrupt = |_| ReadFault::Corrupt { what: "a block header is malformed" };
+        let corrupt = |_| ReadFault::Corrupt { what: "malformed block header" };
         match self.blocks.get(&height) {
             Some(block) => BlockHeader::decode(&block.header).map_err(corrupt),
             None => stored_header(view, self.vault, height),
@@ -372,7 +374,7 @@ impl VaultBatch {
         view: &dyn StateView,
     ) -> Result<Transaction, ReadFault> {
         let body = self.body(height, view)?;
-        let corrupt = || ReadFault::Corrupt { what: "a block body lacks a recorded transaction" };
+        let corrupt = || ReadFault::Corrupt { what: "block body is missing a recorded transaction" };
         let transactions = decode_body(&body).map_err(|_| corrupt())?;
         let bytes = transactions.get(tx_index as usize).ok_or_else(corrupt)?;
         Transaction::decode(bytes).map_err(|_| corrupt())
@@ -389,7 +391,7 @@ impl VaultBatch {
     pub(crate) fn finish(self, rows: &mut Vec<RowWrite>) -> Option<Box<LoadedVault>> {
         let vault = self.vault;
         assert_eq!(self.new_session_rows, 0, "the last block is sealed");
-        assert!(self.state.is_some() || self.blocks.is_empty(), "blocks are of a vault");
+        assert!(self.state.is_some() || self.blocks.is_empty(), "only an existing vault has blocks");
         self.slots.into_rows(vault, rows);
         self.sessions.into_rows(rows);
         for (height, block) in self.blocks {
@@ -414,7 +416,7 @@ struct CacheEntry {
     bytes: usize,
 }
 
-/// Vault states by vault, and by last use.
+/// LRU cache of vault states.
 pub(crate) struct VaultCache {
     vaults: BTreeMap<VaultRef, CacheEntry>,
     by_use: BTreeMap<u64, VaultRef>,
@@ -456,12 +458,12 @@ impl VaultCache {
         self.by_use.insert(used, vault);
         self.bytes += bytes;
         let before = self.vaults.insert(vault, CacheEntry { state, used, bytes });
-        assert!(before.is_none(), "a vault's state is in one place");
+        assert!(before.is_none(), "vault is already cached");
         assert_eq!(self.by_use.len(), self.vaults.len(), "both maps name the same vaults");
     }
 
-    /// Over budget: writes the pages of the least recently used vaults, so that [`VaultCache::trim`] can drop them once
-    /// these rows are in the store.
+    /// If over budget, flushes the least recently used vaults, so that [`VaultCache::trim`] can evict them once these
+    /// rows are written.
     pub(crate) fn flush_for_room(
         &mut self,
         history_blocks: Option<u64>,
@@ -485,9 +487,9 @@ impl VaultCache {
         Ok(())
     }
 
-    /// Over budget: drops the least recently used flushed vaults, and parts of a tree that is larger than the excess.
-    /// Keeps changes that are not flushed, which would have to be replayed block by block. The store must hold every
-    /// row of the cached states.
+    /// If over budget, evicts the least recently used flushed vaults, and parts of trees that are larger than the
+    /// excess. Keeps unflushed changes, which would have to be replayed block by block. All rows of the cached states
+    /// must have been written.
     pub(crate) fn trim(&mut self) {
         let mut excess = self.excess();
         let oldest_first: Vec<VaultRef> = self

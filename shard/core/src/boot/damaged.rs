@@ -1,8 +1,9 @@
-//! Starting a replica some of whose rows cannot be read.
+//! Starts a replica despite unreadable rows.
 //!
-//! Owns what can be left out without breaking a promise: the state, because others have it; applied entries, because
-//! they are in the state; and the rest of the log only if the replica is silent until it has caught up. Must never
-//! write: the caller replaces the rows durably before the replica starts.
+//! Some data can be dropped without violating Raft's guarantees: the state machine's state, because peers have it;
+//! applied entries, because they are in the state; and the rest of the log, provided that the replica does not vote
+//! until it has caught up. This module writes nothing: the caller must durably replace the rows before the replica
+//! starts.
 
 use ledger_types::{NodeId, ShardId};
 
@@ -14,7 +15,7 @@ use crate::view::{Family, StateView};
 /// A replica that can start.
 #[derive(Debug)]
 pub struct LoadedReplica {
-    /// What it starts from.
+    /// The replica's startup state.
     pub record: ReplicaBoot,
     /// The new beginning of its log, if older rows cannot be read.
     pub log_start: Option<LogStart>,
@@ -28,13 +29,13 @@ pub struct LogStart {
     pub hard_state: HardState,
     /// The new bounds.
     pub local: LocalState,
-    /// What could not be read.
+    /// The read error that made the truncation necessary.
     pub reason: ShardRowsError,
 }
 
-/// Reads a replica, leaving out a state or applied entries that cannot be read. `last_entry` is the index of its last
-/// entry row, if there is one; `log_bytes` estimates the size of a range of entries. Errors if more is damaged, or if the
-/// replica has left the shard.
+/// Loads a replica, dropping its state or its applied entries if they are unreadable. `last_entry` is the index of its
+/// last entry row, if any; `log_bytes` estimates the size of a range of entries. Fails if the corruption is more
+/// extensive, or if the replica has been removed from the shard.
 pub fn load_replica(
     view: &impl StateView,
     (node, shard): (NodeId, ShardId),
@@ -54,8 +55,8 @@ pub fn load_replica(
         Ok(record) => return Ok(LoadedReplica { record, log_start: None }),
         Err(reason) => reason,
     };
-    // Applied entries are for slow members only, which get a snapshot instead. Without the state nobody knows the term of the
-    // last one, and the replica would vote for candidates that lack entries which it acknowledged.
+    // Applied entries only serve lagging members, which can get a snapshot instead. But without the state, the term of
+    // the last entry is unknown, and the replica could vote for candidates that lack entries it acknowledged.
     let (head, hard_state, local) = head.after_applied();
     match head.into_record(view, 0) {
         Ok(record) if first <= applied && !is_without_state(&record) => {
@@ -85,13 +86,13 @@ pub struct LostLog {
     pub hard_state: HardState,
     /// The log begins after the applied entries.
     pub local: LocalState,
-    /// Says until when the replica has no vote: see [`lost_term`].
+    /// Determines how long the replica must not vote: see [`lost_term`].
     pub promise: PromiseRow,
 }
 
 impl LostLog {
-    /// How a replica can start whose log cannot be read. `promise` is the copy of its term in the meta family. `None` if
-    /// its last term or its state is unknown as well.
+    /// Computes the restart state of a replica whose log is unreadable. `promise` is the copy of its term in the meta
+    /// column family. Returns `None` if its last term or its state is also unknown.
     pub fn new(
         view: &impl StateView,
         (node, shard): (NodeId, ShardId),
@@ -111,7 +112,7 @@ impl LostLog {
     }
 }
 
-/// True if the rows that say where a replica's log begins and for whom it voted can be read.
+/// True if the replica's log bounds and hard state are readable.
 pub fn is_log_head_readable(view: &impl StateView, shard: ShardId) -> bool {
     let reads = |key: &[u8]| view.get(Family::Raft, key).is_ok();
     reads(&raft_hard_state_key(shard)) && reads(&raft_local_key(shard))
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_without_state_does_not_start_from_a_part_of_its_log() {
+    fn replica_without_state_does_not_start_from_partial_log() {
         let replicas = [1, 2, 3].map(|id| Replica { replica_id: ReplicaId(id), node: NodeId(id) });
         let new = ReplicaBoot::new_shard(HERE.1, ReplicaId(1), replicas.to_vec());
         let mut rows = MemoryRows::default();
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_with_a_damaged_entry_that_is_not_applied_begins_anew_and_has_no_vote_at_first() {
+    fn corrupt_unapplied_entry_resets_log_and_suspends_voting() {
         let replicas = [1, 2, 3].map(|id| Replica { replica_id: ReplicaId(id), node: NodeId(id) });
         let new = ReplicaBoot::new_shard(HERE.1, ReplicaId(1), replicas.to_vec());
         let mut rows = MemoryRows::default();
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_damaged_before_the_first_election_begins_anew() {
+    fn corrupt_log_is_reset_before_first_election() {
         let here = Replica { replica_id: ReplicaId(1), node: HERE.0 };
         let new = ReplicaBoot::new_shard(HERE.1, here.replica_id, vec![here]);
         for damaged in [raft_hard_state_key(HERE.1), raft_local_key(HERE.1)] {

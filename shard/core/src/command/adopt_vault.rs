@@ -1,13 +1,12 @@
-//! The command with which a shard becomes the owner of a vault that was released.
+//! `AdoptVault`: makes a shard the owner of a released vault, completing an ownership transfer.
 //!
-//! Owns the command's body and its apply. The vault's rows stay as they are: both shards have their replicas on the same
-//! nodes, and each of these nodes has confirmed the release before this command exists. A replica that finds anything
-//! else is damaged, and stops until it has a snapshot. Must never adopt under an epoch that the directory has not given
-//! to the shard.
+//! No vault data is copied: both shards have their replicas on the same nodes, and each of these nodes confirms the
+//! release before this command is proposed. A replica that finds any other state is corrupt and stops until it receives
+//! a snapshot. The command is valid only under an owner epoch that the metadata has assigned to the shard.
 //!
 //! Body: `0x01` if the shard takes back a vault that it was to release, else `0x02 ‖ height u64 ‖ block hash 32`. For a
-//! shard that lost its majority, `0x03 ‖ log epoch u64` comes before that. The vault and the new owner epoch are in the
-//! command's envelope.
+//! shard that lost its quorum, this is prefixed with `0x03 ‖ log epoch u64`. The vault and the new owner epoch are in
+//! the command's envelope.
 
 use ledger_proof::ReadFault;
 use ledger_proof::encoding::{DecodeError, Reader, Writer};
@@ -26,30 +25,30 @@ use crate::rows::{OwnedRow, OwnedState, VaultRow};
 const VERSION_BACK: u8 = 1;
 /// Version of the body with the vault's last block.
 const VERSION_RELEASED: u8 = 2;
-/// What a body begins with if the vault is adopted closed.
+/// Body prefix for a vault that is adopted during a quorum recovery.
 const VERSION_CLOSED: u8 = 3;
 
 /// The last block of a released vault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReleasedTip {
-    /// Its height.
+    /// Height of the block.
     pub height: u64,
-    /// Its hash.
+    /// Hash of the block.
     pub block_hash: Digest,
 }
 
 /// The command's body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AdoptVault {
-    /// What another shard released. `None`: the shard keeps its own vault in a new epoch, released or not.
+    /// The tip that another shard released. `None` if the shard keeps its own vault in a new epoch, released or not.
     pub released: Option<ReleasedTip>,
-    /// The shard lost its majority and has not ended its recovery: blocks that it made of the vault may be lost, so the
-    /// vault stays closed until a recovery block begins this epoch of its log. 0 for any other shard.
+    /// Nonzero if the shard lost its quorum and has not finished recovering. Blocks that it produced for the vault may
+    /// be lost, so the vault stays unavailable until a recovery block starts this log epoch.
     pub log_epoch: u64,
 }
 
 impl AdoptVault {
-    /// The body's bytes.
+    /// Encodes the body.
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::with_capacity(50);
         let mut out = Writer::new(&mut body);
@@ -68,7 +67,7 @@ impl AdoptVault {
         body
     }
 
-    /// Reads a body. Errors on an unknown version or bytes left over.
+    /// Decodes a body. Fails on an unknown version or trailing bytes.
     pub fn decode(body: &[u8]) -> Result<AdoptVault, DecodeError> {
         let mut reader = Reader::new(body);
         let field = "adopt vault version";
@@ -88,13 +87,13 @@ impl AdoptVault {
         reader.finish().map(|()| AdoptVault { released, log_epoch })
     }
 
-    /// True if the shard has got this epoch from the directory, as far as its own table can tell.
+    /// True if the shard's ownership table is consistent with the metadata having assigned it this epoch.
     fn may_follow(&self, before: Option<OwnedRow>, epoch: OwnerEpoch) -> bool {
         match (self.released, before) {
             (Some(_), None) => true,
             (Some(_), Some(line)) => line.state == OwnedState::Released && line.owner_epoch < epoch,
             (None, None) => false,
-            // The epoch after that of the shard which did not get the vault.
+            // Taking a vault back uses the epoch after the one assigned to the aborted move's target.
             (None, Some(OwnedRow { owner_epoch, state: OwnedState::Released })) => {
                 owner_epoch.next() == epoch
             }
@@ -102,7 +101,7 @@ impl AdoptVault {
         }
     }
 
-    /// True if the vault's rows are those that the shard is to adopt.
+    /// True if the vault's row matches the state that the shard is to adopt.
     fn fits(&self, row: &VaultRow, shard: ShardId) -> bool {
         match self.released {
             None => row.owner == shard,
@@ -134,7 +133,7 @@ impl ReplicatedCommand for AdoptVault {
         (!command.may_follow(Some(line), owner_epoch)).then_some(wrong_shard)
     }
 
-    /// Makes the shard the owner, in its table and in the vault's row.
+    /// Records the shard as the owner, in its ownership table and in the vault's row.
     fn apply(
         command: AdoptVault,
         context: &mut CommandContext<'_>,
@@ -153,7 +152,7 @@ impl ReplicatedCommand for AdoptVault {
         let owned = OwnedRow { owner_epoch, state: OwnedState::Active };
         batch.set_owned_row(shard, owned, &mut output.rows);
         match batch.state().map(|state| &state.row) {
-            // A snapshot of this or a later owner came first, and only the table is behind.
+            // A snapshot from this or a later owner is already installed; only the table is behind.
             Some(row) if row.owner_epoch >= owner_epoch => {}
             Some(row) if command.fits(row, shard) => {
                 let row = &mut batch.state_mut().row;
@@ -163,7 +162,7 @@ impl ReplicatedCommand for AdoptVault {
                 }
             }
             _ => {
-                let what = "a vault that the shard adopts is not here as it was released";
+                let what = "local state of the adopted vault does not match its released state";
                 return Err(ReadFault::Corrupt { what }.into());
             }
         }
@@ -176,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_has_one_form() {
+    fn body_encoding_is_canonical() {
         let back = AdoptVault { released: None, log_epoch: 0 };
         assert_eq!(back.encode(), [1]);
         let tip = ReleasedTip { height: 0x0102, block_hash: Digest([7; 32]) };

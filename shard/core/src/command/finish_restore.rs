@@ -1,7 +1,7 @@
-//! The command that ends the restore of a vault: a recovery block says what happened, and the vault is in use.
+//! `FinishRestore`: completes a vault's restore by appending a recovery block and making the vault available.
 //!
-//! Owns the command's body and its apply. From this block on the vault's log has a later epoch, so that clients can tell
-//! a restore from a history that somebody rewrote. Must never end a restore at another block than the command names.
+//! The recovery block starts a later log epoch, so that clients can distinguish a restore from a rewritten history. The
+//! restore completes only if the vault's tip is the block that the command names.
 //!
 //! Body: `0x01 ‖ height u64 ‖ block hash 32 ‖ checkpoint hash 32 ‖ who (u32 length) ‖ why (u32 length)`.
 
@@ -27,18 +27,18 @@ const VERSION: u8 = 1;
 pub struct FinishRestore {
     /// Height of the last restored block.
     pub height: u64,
-    /// Its hash.
+    /// Hash of that block.
     pub block_hash: Digest,
     /// Hash of the text of the last known checkpoint of the earlier log, or zero.
     pub checkpoint_hash: Digest,
-    /// Who restores the vault.
+    /// The operator who restores the vault.
     pub who: String,
-    /// Why, or from what.
+    /// The reason for the restore, or its source.
     pub why: String,
 }
 
 impl FinishRestore {
-    /// The body's bytes.
+    /// Encodes the body.
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
         let mut writer = Writer::new(&mut body);
@@ -51,7 +51,7 @@ impl FinishRestore {
         body
     }
 
-    /// Reads a body. Errors on an unknown version, a text over its limit, or bytes left over.
+    /// Decodes a body. Fails on an unknown version, a string over its limit, or trailing bytes.
     pub fn decode(body: &[u8]) -> Result<FinishRestore, DecodeError> {
         let mut reader = Reader::versioned(body, VERSION, "finish restore version")?;
         let finish = FinishRestore {
@@ -71,12 +71,12 @@ impl ReplicatedCommand for FinishRestore {
     type Prepared = FinishRestore;
 
     fn prepare(body: &[u8], batch: &mut VaultBatch) -> Result<FinishRestore, DecodeError> {
-        // The recovery block replaces it.
+        // The recovery block replaces the descriptor.
         batch.slots.descriptor();
         FinishRestore::decode(body)
     }
 
-    /// Adds the recovery block and opens the vault. Repeating the command changes nothing.
+    /// Appends the recovery block and makes the vault available. Idempotent.
     fn apply(
         command: FinishRestore,
         context: &mut CommandContext<'_>,
@@ -130,7 +130,7 @@ mod tests {
     use crate::vectors::strict;
 
     #[test]
-    fn a_body_has_one_form() {
+    fn body_encoding_is_canonical() {
         let command = FinishRestore {
             height: 7,
             block_hash: Digest([1; 32]),

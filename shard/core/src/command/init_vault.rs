@@ -1,7 +1,7 @@
-//! The command that creates a vault in its first shard: genesis, block 0.
+//! `InitVault`: creates a vault and its genesis block in its first shard.
 //!
-//! Owns the command's body and result. It writes a row that no shard owns yet, so it applies only if the vault has no
-//! row here and no sign that this shard gave it away.
+//! The command writes a row that no shard owns yet, so it takes effect only if the vault has no local row and this
+//! shard has no record of having released it.
 //!
 //! Body: `0x01` for a vault that keeps its history, `0x02 ‖ retention blocks u64` for one that does not, `0x03 ‖ retention
 //! blocks u64 ‖ log epoch u64` for one that had blocks before and lost them all. The vault and its owner epoch are in the
@@ -34,7 +34,7 @@ pub struct InitVault {
 }
 
 impl InitVault {
-    /// The body's bytes.
+    /// Encodes the body.
     pub fn encode(&self) -> Vec<u8> {
         let (blocks, epoch) = (self.retention_blocks.to_be_bytes(), self.log_epoch.to_be_bytes());
         match (self.retention_blocks, self.log_epoch) {
@@ -44,7 +44,7 @@ impl InitVault {
         }
     }
 
-    /// Reads a body. Errors on an unknown version, a number written as 0 that has a shorter form, or bytes left over.
+    /// Decodes a body. Fails on an unknown version, a non-canonical zero field, or trailing bytes.
     pub fn decode(body: &[u8]) -> Result<InitVault, DecodeError> {
         let mut reader = Reader::new(body);
         let field = "create vault version";
@@ -58,7 +58,7 @@ impl InitVault {
     }
 }
 
-/// A log epoch that a body has only if it is not 0.
+/// Reads a log epoch, which is encoded only if it is nonzero.
 pub(super) fn read_log_epoch(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
     let field = "log epoch";
     match reader.u64(field)? {
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_has_one_form() {
+    fn body_encoding_is_canonical() {
         let keeps_all = InitVault::default();
         assert_eq!(keeps_all.encode(), [1]);
         let keeps_some = InitVault { retention_blocks: 0x0102, ..keeps_all };

@@ -1,8 +1,7 @@
-//! The command that removes the data of a deleted vault, in the shard that owns it.
+//! `PurgeVault`: removes the data of a deleted vault from the shard that owns it.
 //!
-//! Owns the command's body and its apply. Every replica removes the same rows at the same log position; the vault's row
-//! and its entry in the owned table stay, so that its number is never used again. Must never remove a row of a vault
-//! that is not deleted, whatever the proposer assumed.
+//! Every replica removes the same rows at the same log position. The vault's row and its row in the ownership table
+//! remain, so that its ID is never reused. A vault that is not deleted is never purged, whatever the proposer assumed.
 //!
 //! Body: `0x01`. The vault and its owner epoch are in the command's envelope.
 
@@ -75,7 +74,7 @@ mod tests {
         purge_at(EPOCH)
     }
 
-    /// Number of rows of a vault besides its own, by family.
+    /// Number of a vault's data rows, by column family.
     fn rows_of(machine: &Machine, vault: VaultRef) -> Vec<usize> {
         let prefix = vault.to_bytes();
         let count = |family| {
@@ -84,7 +83,7 @@ mod tests {
         VAULT_FAMILIES.map(count).to_vec()
     }
 
-    /// A machine with two vaults that have rows in every family.
+    /// Returns a machine with two vaults that have rows in every column family.
     fn full() -> Machine {
         let mut machine =
             Machine::with(ApplyConfig { tree_flush_blocks: 4, ..ApplyConfig::default() });
@@ -107,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_leaves_the_row_and_nothing_else() {
+    fn purge_leaves_only_the_vault_row() {
         let mut machine = full();
         let other = rows_of(&machine, OTHER);
         machine.commands(&[delete()]);
@@ -120,7 +119,7 @@ mod tests {
         let row = machine.vault_row(vault());
         assert_eq!(row, VaultRow { applied_index: machine.last_index, ..ended.purged() });
         let of = |row: &VaultRow| (row.height, row.block_hash, row.log_root, row.deleted_at_ns);
-        assert_eq!(of(&row), of(&ended), "how it ended is kept");
+        assert_eq!(of(&row), of(&ended), "the final tip is preserved");
         // Only its row is left.
         assert_eq!(query::vault_row(&machine.rows, vault()), Err(QueryError::UnknownVault));
         assert_eq!(prove(&mut machine, vault()), Err(QueryError::UnknownVault));
@@ -133,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purged_vault_takes_nothing_in_and_is_never_made_again() {
+    fn purged_vault_rejects_writes_and_recreation() {
         let mut machine = full();
         machine.commands(&[delete(), purge()]);
         for _ in 0..2 {
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_deleted_vault_is_purged_and_only_by_its_owner() {
+    fn purge_requires_deleted_vault_and_current_owner() {
         let mut machine = full();
         let before = rows_of(&machine, vault());
         let wrong = OwnerEpoch(EPOCH.0 + 1);
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_the_same_entry_or_round_outlives_the_purge() {
+    fn purge_discards_writes_of_the_same_entry_or_batch() {
         let put = |key| command(vault(), &keyed(200, &[set(key, "late")]));
         let mut machine = full();
         let height = machine.vault_row(vault()).height;
@@ -191,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_given_back_without_bringing_rows_back() {
+    fn cache_eviction_does_not_resurrect_purged_rows() {
         let config = ApplyConfig { tree_cache_bytes: 1, ..ApplyConfig::default() };
         let mut machine = Machine::with(config);
         machine.commands(&[create_vault(OTHER)]);
@@ -206,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_forgets_its_past_purges_the_same() {
+    fn purge_result_is_independent_of_history_retention() {
         let rows = |history_blocks| {
             let config = ApplyConfig { tree_flush_blocks: 1, history_blocks, ..Default::default() };
             let mut machine = full();

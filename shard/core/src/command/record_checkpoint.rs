@@ -1,9 +1,9 @@
-//! The command that records a signed checkpoint in the vault's shard: the signed history of its blocks, with which
-//! replicas detect that they differ.
+//! `RecordCheckpoint`: stores a signed checkpoint in the vault's shard. Replicas use recorded checkpoints to detect
+//! divergence.
 //!
-//! Owns the command's body, apply and result. Must never check signatures: voters' keys are not part of this shard's
-//! state. It does not compare roots either: the written rows would then depend on what a replica has computed. Whoever
-//! writes the rows compares afterwards.
+//! Apply does not verify signatures, because the voters' keys are not part of this shard's state. Nor does it compare
+//! roots, because the written rows would then depend on what each replica computed. The caller compares them after
+//! writing the rows.
 //!
 //! Body: `0x01 ‖ note length u32 ‖ note`, a C2SP signed note.
 
@@ -30,7 +30,7 @@ pub struct RecordCheckpoint {
 }
 
 impl RecordCheckpoint {
-    /// The body's bytes.
+    /// Encodes the body.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut writer = Writer::new(&mut out);
@@ -39,7 +39,7 @@ impl RecordCheckpoint {
         out
     }
 
-    /// Reads a body. Errors on an unknown version, a note over the size limit, or bytes left over.
+    /// Decodes a body. Fails on an unknown version, an oversized note, or trailing bytes.
     pub fn decode(body: &[u8]) -> Result<RecordCheckpoint, DecodeError> {
         let mut reader = Reader::versioned(body, VERSION, "record checkpoint version")?;
         let note = reader.bytes_u32("checkpoint note", NOTE_BYTES_MAX)?.to_vec();
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_over_the_vaults_log_is_kept_under_its_size() {
+    fn checkpoint_is_stored_under_its_log_size() {
         let mut machine = Machine::new();
         machine.commit(&[set("a", "1")]);
         machine.commit(&[set("a", "2")]);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_note_over_this_log_leaves_nothing() {
+    fn invalid_checkpoint_is_rejected_and_not_stored() {
         let mut machine = Machine::new();
         machine.commit(&[set("a", "1")]);
         let other = VaultRef::new(1, 2);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn another_root_is_kept_too_and_reported_for_whoever_compares() {
+    fn checkpoint_with_different_root_is_stored_and_reported() {
         let mut machine = Machine::new();
         machine.commit(&[set("a", "1")]);
         let root = Digest([7; 32]);

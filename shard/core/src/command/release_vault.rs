@@ -1,9 +1,8 @@
-//! The command with which a shard gives up a vault that is to get another owner.
+//! `ReleaseVault`: the source shard's half of an ownership transfer.
 //!
-//! Owns the command's body and its apply. From its entry on the shard changes the vault no more, in any epoch, until it
-//! adopts the vault itself. Must never name the next owner: only the directory decides who that is. The vault's row
-//! keeps the shard and its epoch with a mark, so that each replica can report what it has, and so that a snapshot of the
-//! shard still includes the vault.
+//! From this entry on, the shard does not change the vault in any epoch unless it adopts the vault again. The command
+//! does not name the next owner, which only the metadata decides. The vault's row keeps the shard and its epoch and is
+//! marked as released, so that each replica can report its state and snapshots of the shard still include the vault.
 //!
 //! Body: `0x01`. The vault and the epoch that ends are in the command's envelope.
 
@@ -23,7 +22,7 @@ pub struct ReleaseVault;
 
 body_without_fields!(ReleaseVault, "release vault version");
 
-/// The vault's line once it is released from this epoch.
+/// The vault's ownership row after its release from this epoch.
 fn released_after(owner_epoch: OwnerEpoch) -> OwnedRow {
     OwnedRow { owner_epoch: owner_epoch.next(), state: OwnedState::Released }
 }
@@ -64,7 +63,7 @@ impl ReplicatedCommand for ReleaseVault {
             return Ok(answer);
         }
         batch.set_owned_row(shard, released_after(*owner_epoch), &mut output.rows);
-        // Otherwise a snapshot of a later owner came first, and only the table is behind.
+        // Otherwise a snapshot from a later owner is already installed, and only the table is behind.
         if batch.state().is_some_and(|state| state.row.owner == shard) {
             batch.state_mut().row.is_released = true;
         }

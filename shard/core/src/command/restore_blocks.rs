@@ -1,11 +1,10 @@
-//! The command that brings blocks of a snapshot into a vault, which then has the same chain, hash by hash.
+//! `RestoreBlocks`: imports blocks from a snapshot into a vault, reproducing the original hash chain.
 //!
-//! Owns the command's body, and how a block of another log is applied: its transactions are executed again, and their
-//! result must be the block's own header. Must never let a client read the vault: until the restore ends, its state is
-//! that of an earlier time.
+//! Each block's transactions are executed again, and the result must match the block's header. Clients cannot read the
+//! vault until the restore completes, because its state is outdated.
 //!
-//! Body: `0x01 ‖ log epoch u64 ‖ retention blocks u64 ‖ blocks`, each as in `ledger_proof::saved_block`. Without blocks
-//! it reports how far the vault is. The epoch and the retention matter with block 0 only.
+//! Body: `0x01 ‖ log epoch u64 ‖ retention blocks u64 ‖ blocks`, each as in `ledger_proof::saved_block`. A command
+//! without blocks only reports progress. The epoch and the retention are used only with block 0.
 
 use ledger_proof::encoding::{DecodeError, Reader, Writer};
 use ledger_proof::transaction::AppliedOperation;
@@ -30,7 +29,7 @@ const VERSION: u8 = 1;
 /// The command's body.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RestoreBlocks {
-    /// The number in the origin of the vault's log from now on.
+    /// The vault's new log epoch, which is part of its log origin.
     pub log_epoch: u64,
     /// How many of the vault's newest blocks stay readable; 0 keeps them all.
     pub retention_blocks: u64,
@@ -39,15 +38,15 @@ pub struct RestoreBlocks {
 }
 
 impl RestoreBlocks {
-    /// The body's bytes.
+    /// Encodes the body.
     pub fn encode(&self) -> Vec<u8> {
         let mut blocks = Vec::new();
         self.blocks.iter().for_each(|block| block.encode_into(&mut blocks));
         RestoreBlocks::with_encoded(self.log_epoch, self.retention_blocks, &blocks)
     }
 
-    /// The body's bytes for blocks that are encoded already. They must be checked with [`RestoreBlocks::decode`] before
-    /// they are proposed.
+    /// Encodes a body from already encoded blocks. It must be validated with [`RestoreBlocks::decode`] before it is
+    /// proposed.
     pub fn with_encoded(log_epoch: u64, retention_blocks: u64, blocks: &[u8]) -> Vec<u8> {
         let mut body = Vec::new();
         let mut writer = Writer::new(&mut body);
@@ -58,7 +57,7 @@ impl RestoreBlocks {
         body
     }
 
-    /// Reads a body. Errors on an unknown version, and on a block that no replica can have made.
+    /// Decodes a body. Fails on an unknown version, or on a block that no replica could have produced.
     pub fn decode(body: &[u8]) -> Result<RestoreBlocks, DecodeError> {
         let mut reader = Reader::versioned(body, VERSION, "restore blocks version")?;
         let log_epoch = reader.u64("log epoch")?;
@@ -88,7 +87,7 @@ impl ReplicatedCommand for RestoreBlocks {
         Ok(command)
     }
 
-    /// Adds the blocks that the vault does not have yet. Repeating a command changes nothing.
+    /// Appends the blocks that the vault does not have yet. Idempotent.
     fn apply(
         command: RestoreBlocks,
         context: &mut CommandContext<'_>,
@@ -107,7 +106,7 @@ impl ReplicatedCommand for RestoreBlocks {
     }
 }
 
-/// How far the vault is.
+/// Returns the progress of the vault's restore.
 pub(super) fn progress(batch: &VaultBatch) -> RestoreProgress {
     let row = batch.state().map(|state| &state.row);
     RestoreProgress {
@@ -116,8 +115,8 @@ pub(super) fn progress(batch: &VaultBatch) -> RestoreProgress {
     }
 }
 
-/// Where the batch has the rows that a transaction reads: its operations' keys, and the client's sequence counter if the
-/// transaction has a number in it. Registers them the first time.
+/// Returns the slots of the rows that a transaction reads, registering them if needed: its operations' keys, and the
+/// client's sequence counter if the transaction has a sequence number.
 fn rows_of(transaction: &Transaction, batch: &mut VaultBatch) -> (Vec<Target>, Option<u32>) {
     let slots = &mut batch.slots;
     let targets = transaction.operations.iter().map(|applied| match applied {
@@ -157,7 +156,7 @@ fn create(
     Ok(Ok(()))
 }
 
-/// Adds a block to the vault, unless it has it.
+/// Appends a block to the vault, unless it is already present.
 fn add(
     saved: SavedBlock,
     context: &mut CommandContext<'_>,
@@ -192,7 +191,7 @@ fn add(
         }
     }
     if !block.is_empty() {
-        // If it differs from the snapshot's, the vault's chain now ends beside that, and the restore cannot end.
+        // If the result differs from the snapshot's block, the chain has forked and the restore cannot complete.
         block.seal(batch, *limits, *view, output)?;
     }
     match batch.row().block_hash == header.block_hash() {
@@ -201,7 +200,7 @@ fn add(
     }
 }
 
-/// Executes a transaction once more. False if it has no effect, which no committed one can have.
+/// Re-executes a transaction. Returns false if it fails, which is impossible for a committed one.
 fn execute(mut transaction: Transaction, block: &mut BlockBuilder, batch: &mut VaultBatch) -> bool {
     if let [AppliedOperation::Recovery(recovery)] = &transaction.operations[..] {
         record_recovery(recovery, block, batch);

@@ -87,7 +87,7 @@ fn has_valid_recovery(
     };
     let slot = batch.slots.descriptor();
     let descriptor = batch.slots.live(slot).and_then(|live| Descriptor::decode(live.value()).ok());
-    let corrupt = ReadFault::Corrupt { what: "a vault's descriptor is missing or malformed" };
+    let corrupt = ReadFault::Corrupt { what: "vault descriptor is missing or malformed" };
     Ok(descriptor.ok_or(corrupt)?.log_epoch < recovery.log_epoch
         && recovery.log_epoch < log_epoch
         && transaction.dedup == Dedup::None

@@ -1,6 +1,6 @@
-//! Results of commands, the same on every replica.
+//! Command results, as returned to proposers.
 //!
-//! Owns the answers to proposers. Must never hold text that a replica generates: results are codes and data.
+//! Results are identical on every replica, so they contain only codes and data, never locally generated text.
 
 use ledger_proof::block_log::HEADER_LEN;
 use ledger_types::{Outcome, OwnerEpoch, TxId};
@@ -13,25 +13,25 @@ use crate::rows::SequenceContract;
 /// Result of a command, the same on every replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommandResult {
-    /// Of a write.
+    /// The result of a write.
     Write(WriteResult),
     /// The vault exists; this is its genesis header.
     VaultCreated {
-        /// Its canonical bytes.
+        /// The header's canonical encoding.
         header: [u8; HEADER_LEN],
     },
-    /// Of a `_system` command.
+    /// The result of a `_system` command.
     System(SystemResult),
-    /// A signed checkpoint is recorded.
+    /// The signed checkpoint was recorded.
     CheckpointRecorded,
-    /// A signed checkpoint is not recorded.
+    /// The signed checkpoint was rejected.
     CheckpointRefused(CheckpointRefusal),
     /// The shard does not own the vault in the command's epoch.
     WrongShard {
-        /// The epoch that this replica's row knows.
+        /// The owner epoch known to this replica.
         owner_epoch: Option<OwnerEpoch>,
     },
-    /// The vault does not exist here.
+    /// The vault does not exist on this shard.
     UnknownVault,
     /// The vault is deleted, by this command or an earlier one.
     VaultDeleted,
@@ -39,39 +39,39 @@ pub enum CommandResult {
     VaultPurged,
     /// The vault is not deleted, so nothing is purged.
     VaultNotDeleted,
-    /// The vault has the command's retention.
+    /// The vault's retention was updated.
     RetentionSet,
     /// The shard has released the vault, by this command or an earlier one.
     VaultReleased,
     /// The shard owns the vault in the command's epoch, by this command or an earlier one.
     VaultAdopted,
-    /// The vault is being restored and takes no writes yet.
+    /// The vault is being restored and does not accept writes yet.
     VaultRestoring,
-    /// Of a command that restores a vault: how far it is, or why the command is refused.
+    /// The result of a restore command: the progress, or the reason for the rejection.
     Restored(Result<RestoreProgress, RestoreRefusal>),
 }
 
-/// How far the restore of a vault is.
+/// Progress of a vault's restore.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RestoreProgress {
     /// Blocks that the vault has; 0 if it does not exist yet.
     pub blocks: u64,
-    /// The restore has ended, and the vault is in use.
+    /// The restore is complete and the vault is available.
     pub is_finished: bool,
 }
 
-/// Why a restored block is refused. The same on every replica.
+/// Why a restored block is rejected. The same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum RestoreRefusal {
     /// The vault has another block at this height, or the block does not follow the vault's last one.
-    #[error("block {height} is not one of this vault's chain")]
+    #[error("block {height} does not belong to this vault's chain")]
     OtherChain { height: u64 },
-    #[error("block {height} comes before block {next}")]
+    #[error("block {height} is out of order: expected block {next}")]
     Gap { height: u64, next: u64 },
-    /// The transactions do not lead to the state that the header names. The vault has the block that they lead to, and
-    /// its restore can end only if a snapshot has that one.
-    #[error("the transactions of block {height} do not lead to the state in its header")]
+    /// Executing the transactions does not produce the state in the header. The vault now has the block that they do
+    /// produce, and its restore can complete only with a snapshot that contains that block.
+    #[error("transactions of block {height} do not reproduce the state in its header")]
     NotReproduced { height: u64 },
     /// No cluster can have produced the block. The vault is unchanged.
     #[error("block {height} is invalid: {rule}")]
@@ -99,15 +99,15 @@ pub enum BlockRule {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum WriteResult {
-    /// It is in a block, from this attempt or an earlier one.
+    /// The write committed, in this attempt or an earlier one.
     Committed(CommittedWrite),
     /// A condition did not hold; nothing was changed or recorded.
     ConditionFailed(ConditionFailure),
-    /// The key was used for another payload.
+    /// The idempotency key was already used with a different payload.
     IdempotencyKeyReused {
         /// The transaction that used it.
         tx_id: TxId,
-        /// Its block.
+        /// Height of that transaction's block.
         height: u64,
         sequence: u64,
     },
@@ -123,7 +123,7 @@ pub enum WriteResult {
     },
     /// The client's last sequence number is the highest possible one.
     SequenceExhausted,
-    /// The client used the other deduplication mode before and must keep to it.
+    /// The client previously used the other deduplication mode and cannot switch.
     ContractMixed {
         /// The mode that the client used first.
         contract: SequenceContract,
@@ -137,11 +137,11 @@ pub enum WriteResult {
 pub struct CommittedWrite {
     /// The transaction; on a retry, the first attempt's.
     pub tx_id: TxId,
-    /// Its block.
+    /// Height of the transaction's block.
     pub height: u64,
-    /// Its index in the block, from 0.
+    /// Zero-based index of the transaction in its block.
     pub tx_index: u32,
-    /// Its number in the client's sequence; 0 without deduplication.
+    /// The client's sequence number; 0 without deduplication.
     pub sequence: u64,
     /// One outcome for each operation.
     pub outcomes: Vec<Outcome>,
@@ -149,7 +149,7 @@ pub struct CommittedWrite {
     pub repeated: bool,
 }
 
-/// Why a signed checkpoint is not recorded. The same on every replica.
+/// Why a signed checkpoint is rejected. The same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckpointRefusal {
     /// It is not a signed note with a checkpoint.

@@ -1,7 +1,7 @@
-//! The command that seals a deleted vault in the shard that owns it.
+//! `SealVault`: makes a deleted vault immutable in the shard that owns it.
 //!
-//! Owns the command's body and its apply. From its entry on the shard accepts nothing for the vault, whatever a node's
-//! copy of `_system` says. Must never remove a row: the chain stays as it is.
+//! From this entry on, the shard rejects writes to the vault, even from nodes with a stale copy of `_system`. No rows
+//! are removed, and the chain is unchanged.
 //!
 //! Body: `0x01`. The vault and its owner epoch are in the command's envelope.
 
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_vault_takes_nothing_in_and_keeps_its_chain() {
+    fn sealed_vault_rejects_writes_and_keeps_its_chain() {
         let mut machine = Machine::new();
         machine.commit(&[set("a", "1")]);
         let put = |key| command(vault(), &write(&[set(key, "2")]));
@@ -81,12 +81,12 @@ mod tests {
         let results = machine.commands(&[delete(EPOCH), create_vault(vault()), put("d")]);
         assert_eq!(results, vec![CommandResult::VaultDeleted; 3]);
         let ended = query::vault_row(&machine.rows, vault()).unwrap();
-        assert_eq!(VaultRow { applied_index: row.applied_index, ..ended }, row, "it ends once");
+        assert_eq!(VaultRow { applied_index: row.applied_index, ..ended }, row, "sealing is idempotent");
         machine.check(vault());
     }
 
     #[test]
-    fn only_the_owner_in_its_epoch_deletes() {
+    fn seal_requires_current_owner_epoch() {
         let mut machine = Machine::new();
         let results = machine.commands(&[delete(OwnerEpoch(EPOCH.0 + 1))]);
         assert_eq!(results, [CommandResult::WrongShard { owner_epoch: Some(EPOCH) }]);

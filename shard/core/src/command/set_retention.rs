@@ -1,7 +1,6 @@
-//! The command that changes how many of a vault's newest blocks stay readable.
+//! `SetRetention`: changes how many of a vault's newest blocks stay readable.
 //!
-//! Owns the command's body and its apply. Rows are dropped later, when the vault is flushed; what was dropped before does
-//! not come back.
+//! Rows are pruned later, when the vault is flushed. Raising the retention does not restore pruned history.
 //!
 //! Body: as that of [`InitVault`]. The vault and its owner epoch are in the command's envelope.
 
@@ -22,16 +21,16 @@ pub struct SetRetention {
 }
 
 impl SetRetention {
-    /// The body's bytes.
+    /// Encodes the body.
     pub fn encode(&self) -> Vec<u8> {
         InitVault { retention_blocks: self.retention_blocks, log_epoch: 0 }.encode()
     }
 
-    /// Reads a body. Errors like [`InitVault::decode`], and on a log epoch.
+    /// Decodes a body. Fails like [`InitVault::decode`], and if a log epoch is present.
     pub fn decode(body: &[u8]) -> Result<SetRetention, DecodeError> {
         match InitVault::decode(body)? {
             InitVault { retention_blocks, log_epoch: 0 } => Ok(SetRetention { retention_blocks }),
-            _ => Err(DecodeError::Invalid { field: "log epoch", rule: "is not for this command" }),
+            _ => Err(DecodeError::Invalid { field: "log epoch", rule: "is not allowed in this command" }),
         }
     }
 }
@@ -62,7 +61,7 @@ mod tests {
     use crate::command::CommandKind;
 
     #[test]
-    fn the_past_is_dropped_from_then_on_and_kept_again_later() {
+    fn retention_change_starts_and_stops_pruning() {
         let config = ApplyConfig { tree_flush_blocks: 1, ..ApplyConfig::default() };
         let mut machine = Machine::with(config);
         let write = |machine: &mut Machine, count| {

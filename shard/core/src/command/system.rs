@@ -1,7 +1,7 @@
 //! Commands that change the cluster metadata (`_system`), and their results.
 //!
-//! Owns the table of their kinds, and how one becomes a transaction. Must never change anything except through the set and delete operations of a [`CommandPlan`]: they are the command's
-//! complete effect and become one transaction of `_system`'s own chain.
+//! Each command is planned against the current entities. The set and delete operations of its [`CommandPlan`] are its
+//! entire effect, and become one transaction in `_system`'s own chain.
 //!
 //! Body: `kind u8 ‖ fields`; each command's type describes its fields. Integers are big-endian.
 
@@ -78,7 +78,7 @@ macro_rules! system_command_table {
         }
 
         impl SystemCommand {
-            /// The command's encoding. Errors if a field is invalid, so that no such command enters the log, where it
+            /// Encodes the command. Fails if a field is invalid, so that such a command never enters the log, where it
             /// would stop every replica.
             pub fn encode(&self) -> Result<Vec<u8>, InvalidCommand> {
                 let mut body = Vec::new();
@@ -93,9 +93,9 @@ macro_rules! system_command_table {
                 Ok(body)
             }
 
-            /// Reads a command. Errors on an unknown kind, an invalid field, or bytes left over.
+            /// Decodes a command. Fails on an unknown kind, an invalid field, or trailing bytes.
             pub fn decode(body: &[u8]) -> Result<SystemCommand, DecodeError> {
-                let field = "directory command kind";
+                let field = "metadata command kind";
                 let mut reader = Reader::new(body);
                 let command = match reader.u8(field)? {
                     $($code => {
@@ -124,7 +124,8 @@ macro_rules! system_command_table {
 
         impl ReplicatedCommand for SystemCommand {
             const SCOPE: Scope = Scope { data: false, system: true, ..Scope::DATA };
-            /// The body. It is decoded when it is applied: before that, a body in another vault is refused unread.
+            /// The raw body. It is decoded only at apply, so that a command addressed to another vault is rejected
+            /// undecoded.
             type Prepared = Vec<u8>;
 
             fn first_level(body: &[u8]) -> u16 {
@@ -155,9 +156,9 @@ macro_rules! system_command_table {
 }
 
 system_command_table! {
-    /// Records the cluster and its founding nodes.
+    /// Records the cluster and its initial members.
     1 => BootstrapCluster,
-    /// Assigns a number to a node, or updates its address.
+    /// Assigns an ID to a node, or updates its address.
     2 => RegisterNode,
     /// Creates data shards until there are enough.
     3 => CreateShards,
@@ -185,9 +186,9 @@ system_command_table! {
     14 => ChangeReplicas,
     /// Records that a shard has its new voters.
     15 => FinishChange,
-    /// Forgets removed replicas that their node has deleted.
+    /// Removes the tombstones of replicas that their nodes have deleted.
     16 => RemoveTombstones,
-    /// Says which nodes stay, are emptied, or leave for good.
+    /// Marks nodes as active, draining or being decommissioned.
     17 => SetNodeState,
     /// Removes a decommissioned node that is empty.
     18 => RetireNode,
@@ -195,33 +196,33 @@ system_command_table! {
     19 => SetReplicationFactor,
     /// Creates a shard on the nodes of another one.
     20 => CreateSibling,
-    /// Begins to hand vaults over to a shard on the same nodes.
+    /// Begins an ownership transfer of vaults to a shard on the same nodes.
     21 => BeginHandOver,
-    /// Decides which shard gets the vaults of a hand-over.
+    /// Commits or aborts an ownership transfer.
     22 => DecideHandOver,
-    /// Removes the record of a hand-over.
+    /// Removes the record of an ownership transfer.
     23 => EndHandOver,
     /// Removes a shard without vaults.
     24 => CloseShard,
     /// Begins to move vaults to a shard on other nodes.
     25 => BeginRelocation,
-    /// Ends such a move where the vaults are.
+    /// Ends a relocation, leaving the vaults on their current shard.
     26 => EndRelocation,
     /// Creates a namespace under an id that the caller chose.
     30 => CreateNamespaceAs,
-    /// Gives a namespace another name.
+    /// Renames a namespace.
     31 => RenameNamespace,
     /// Assigns a shard to a vault of a snapshot, under the id that it had.
     32 => RestoreVault,
-    /// Gives up lost nodes, and lets shards go on without a majority.
+    /// Removes lost nodes, and recovers the shards that lost their quorum with them.
     33 => RecoverQuorum,
-    /// Gives vaults of such a shard the next epoch of their logs.
+    /// Advances the log epochs of a recovered shard's vaults.
     34 => ReopenVaults,
     /// Grants a role to an identity.
     35 => SetGrant,
-    /// Takes a role from an identity.
+    /// Revokes a role from an identity.
     36 => RemoveGrant,
-    /// Says whether only grants count.
+    /// Enables or disables authorization.
     37 => SetAccessMode,
 }
 
@@ -264,7 +265,7 @@ fn commit(body: &[u8], context: &mut CommandContext<'_>) -> Result<CommandResult
         batch.load(view)?;
         let operations = block
             .execute(&mut batch.slots, operations, &targets)
-            .expect("the directory's operations have no conditions");
+            .expect("metadata operations have no conditions");
         block.push(&Transaction {
             tx_id,
             client: SYSTEM_CLIENT.to_owned(),
@@ -278,7 +279,7 @@ fn commit(body: &[u8], context: &mut CommandContext<'_>) -> Result<CommandResult
     Ok(CommandResult::System(result))
 }
 
-/// The id of a transaction that no client sent: the log position of its command.
+/// Derives the ID of a system-generated transaction from the log position of its command.
 #[expect(clippy::expect_used, reason = "both lengths are constants")]
 pub(super) fn own_tx_id(context: &CommandContext<'_>) -> TxId {
     let mut place = [0; 20];
@@ -327,7 +328,7 @@ impl EntityView for BatchEntities<'_> {
         let [all, from] = [&prefix, std::cmp::max(&prefix, &after)]
             .map(|key| latest_key(self.batch.vault(), key.as_bytes()));
         let mut wanted = true;
-        let malformed = || ReadFault::Corrupt { what: "an entity's state key is malformed" };
+        let malformed = || ReadFault::Corrupt { what: "malformed entity state key" };
         // Deleted entities have no value, and are skipped.
         let mut offer = |key: &[u8], value: Option<&[u8]>| -> Result<bool, ReadFault> {
             let key = StateKey::as_entity(key).ok_or_else(malformed)?;
@@ -359,7 +360,7 @@ impl EntityView for BatchEntities<'_> {
 
 fn value_of(row: &[u8]) -> Result<&[u8], ReadFault> {
     let (_, value) = split_latest(row)
-        .ok_or(ReadFault::Corrupt { what: "a latest row does not begin with a record" })?;
+        .ok_or(ReadFault::Corrupt { what: "latest row does not start with a record" })?;
     Ok(value)
 }
 

@@ -1,5 +1,4 @@
-//! What may enter a log, and the encoding of writes: round trips, limits, golden vectors. Their apply is tested with
-//! the blocks.
+//! Entry validation and write encoding: round trips, limits and golden vectors. Applying writes is tested in `apply`.
 
 use ledger_types::limits::KEY_BYTES_MAX;
 use ledger_types::{Condition, Dedup, Digest, Operation, ReplicaId, TxId};
@@ -49,7 +48,7 @@ fn write(dedup: Dedup) -> WriteCommand {
 }
 
 #[test]
-fn bodies_round_trip_and_refuse_damage() {
+fn bodies_round_trip_and_reject_corruption() {
     for dedup in [Dedup::None, Dedup::Sequence(3), Dedup::IdempotencyKey([7; 16])] {
         let command = write(dedup);
         let body = command.encode();
@@ -61,7 +60,7 @@ fn bodies_round_trip_and_refuse_damage() {
 }
 
 #[test]
-fn the_payload_is_what_was_asked_and_not_who_asked_when() {
+fn payload_excludes_client_tx_id_and_dedup() {
     let command = write(Dedup::IdempotencyKey([7; 16]));
     let other = WriteCommand {
         tx_id: TxId([9; 16]),
@@ -78,7 +77,7 @@ fn the_payload_is_what_was_asked_and_not_who_asked_when() {
 }
 
 #[test]
-fn what_must_not_enter_the_log_is_refused() {
+fn invalid_writes_fail_to_decode() {
     let decode = |command: &WriteCommand| WriteCommand::decode(&command.encode());
     let base = write(Dedup::None);
     let empty = WriteCommand { operations: Vec::new(), ..base.clone() };
@@ -102,7 +101,7 @@ fn what_must_not_enter_the_log_is_refused() {
 }
 
 #[test]
-fn commands_and_entries_are_the_golden_bytes() {
+fn command_and_entry_encodings_match_golden_vectors() {
     let envelope = |kind, body: &[u8]| {
         let (vault, owner_epoch) = (VaultRef::new(0x0102, 0x0304), OwnerEpoch(5));
         Command { kind: kind as u8, vault, owner_epoch, body }.encode()
@@ -153,7 +152,7 @@ fn entry(kind: u8, body: &[u8], time_ns: u64) -> Vec<u8> {
 }
 
 #[test]
-fn entries_are_decoded_to_their_last_byte() {
+fn entry_check_rejects_truncated_and_invalid_data() {
     let (body, write) = (write(Dedup::None).encode(), CommandKind::Write as u8);
     let good = entry(write, &body, 1);
     let check = |data: &[u8]| check_entry_data(data, FEATURE_LEVEL);

@@ -1,7 +1,7 @@
-//! A vault's blocks: the chain of headers, the block log over it, transactions and signed checkpoints.
+//! Checks a vault's blocks: the header chain, the block log, transactions and signed checkpoints.
 //!
-//! Owns the check that the chain ends at the tip that the vault's row names. Reads each kind of row once, side by side;
-//! must never hold more of them than a cursor does, nor execute a block with missing transactions.
+//! The chain must end at the tip recorded in the vault's row. Each kind of row is streamed once through its own cursor,
+//! which bounds memory. Blocks with missing transactions are not replayed.
 
 use ledger_proof::replay::Replay;
 use ledger_proof::{BlockHeader, Frontier, SignedNote, hash, transaction};
@@ -74,7 +74,7 @@ impl<'a> Check<'a> {
         if let Some(mut replay) = replay
             && replay.state_root() != self.row.state_root
         {
-            let what = "the blocks come to another state root than the tip's";
+            let what = "replayed state root does not match the tip";
             self.issue(tip, IssueKind::Replay, what)?;
         }
         chain.map_or(Ok(()), |chain| self.tip(&chain))
@@ -101,11 +101,11 @@ impl<'a> Check<'a> {
     ) -> Result<(), Halt> {
         let height = header.height;
         if header.previous_hash != chain.last_hash {
-            let what = "its header names another block as the one before";
+            let what = "previous-block hash does not match the previous header";
             self.issue(height, IssueKind::Chain, what)?;
         }
         if !header.follows_in_time(chain.last.as_ref().map_or(0, |last| last.timestamp_ns)) {
-            let what = "its time is before that of the block before";
+            let what = "block timestamp precedes that of the previous block";
             self.issue(height, IssueKind::Chain, what)?;
         }
         let mut nodes = Vec::new();
@@ -122,7 +122,7 @@ impl<'a> Check<'a> {
             if stored.as_deref() == Some(&node.0[..]) {
                 self.count(Family::Blocks);
             } else {
-                let what = format!("node {index} of level {level} is not that of its headers");
+                let what = format!("block log node {index} at level {level} does not match the headers");
                 self.issue(height, IssueKind::BlockLog, what)?;
             }
         }
@@ -140,15 +140,15 @@ impl<'a> Check<'a> {
         let Some(value) = kept.value_of(&checkpoint_key(self.vault, size))? else { return Ok(()) };
         let note = match decode_checkpoint(&value) {
             Ok(note) => SignedNote::parse(note).and_then(|note| note.checkpoint()),
-            Err(error) => return self.unreadable(height, "a signed checkpoint", &error),
+            Err(error) => return self.unreadable(height, "failed to decode signed checkpoint", &error),
         };
         let what = match note {
-            Err(_) => "a signed checkpoint is malformed",
+            Err(_) => "malformed signed checkpoint",
             Ok(signed) if (signed.origin.vault, signed.size) != (self.vault, size) => {
-                "a signed checkpoint is of another log"
+                "signed checkpoint belongs to a different log"
             }
             Ok(signed) if signed.root != log.root() => {
-                "a signed checkpoint contradicts the headers"
+                "signed checkpoint does not match the headers"
             }
             Ok(_) => {
                 self.count(Family::Blocks);
@@ -165,16 +165,16 @@ impl<'a> Check<'a> {
         let named = (row.block_hash, row.state_root, row.state_keys, row.block_time_ns);
         let found = (chain.last_hash, header.state_root, header.state_keys, header.timestamp_ns);
         if found != named {
-            let what = "the vault's row names another tip than the last header";
+            let what = "tip in the vault row does not match the last header";
             self.issue(row.height, IssueKind::VaultRow, what)?;
         }
         if (chain.log.size(), chain.log.root()) != (row.log_size, row.log_root) {
-            let what = "the vault's row names another size or root of the block log";
+            let what = "log size or root in the vault row does not match the block log";
             self.issue(row.height, IssueKind::VaultRow, what)?;
         }
-        // The state machine counts on from there. The lowest and the highest ID are reserved.
+        // The state machine allocates page IDs from this value. The lowest and the highest ID are reserved.
         if !(1..=u64::MAX / 2).contains(&row.tree_anchor.next_page_id) {
-            self.issue(row.height, IssueKind::VaultRow, "its next page ID is out of range")?;
+            self.issue(row.height, IssueKind::VaultRow, "next page ID is out of range")?;
         }
         match row.contradiction() {
             Some(what) => self.issue(row.height, IssueKind::VaultRow, what),
@@ -195,14 +195,14 @@ impl<'a> Check<'a> {
                 return self.replay(replay, header_bytes, &[]);
             }
             if height >= self.first_needed_body() {
-                self.issue(height, IssueKind::Body, "its transactions are missing")?;
+                self.issue(height, IssueKind::Body, "block body is missing")?;
             }
             return Ok(false);
         };
         let transactions = match decode_body(&body) {
             Ok(transactions) => transactions,
             Err(error) => {
-                self.unreadable(height, "its transactions", &error)?;
+                self.unreadable(height, "failed to decode block body", &error)?;
                 return Ok(false);
             }
         };
@@ -210,7 +210,7 @@ impl<'a> Check<'a> {
         if (transaction::tx_root(&leaves), leaves.len())
             != (header.tx_root, header.tx_count as usize)
         {
-            let what = "its transactions are not those that its header commits to";
+            let what = "transactions do not match the block header";
             self.issue(height, IssueKind::Body, what)?;
             return Ok(false);
         }
@@ -251,10 +251,10 @@ fn read_header(
     vault: VaultRef,
     height: u64,
 ) -> Result<(BlockHeader, Vec<u8>), (IssueKind, String)> {
-    let bytes = bytes.ok_or_else(|| (IssueKind::Chain, "its header is missing".to_owned()))?;
+    let bytes = bytes.ok_or_else(|| (IssueKind::Chain, "block header is missing".to_owned()))?;
     match BlockHeader::decode(&bytes) {
         Ok(header) if (header.vault, header.height) == (vault, height) => Ok((header, bytes)),
-        Ok(_) => Err((IssueKind::Chain, "its header is that of another block".to_owned())),
-        Err(error) => Err((IssueKind::Unreadable, format!("its header: {error}"))),
+        Ok(_) => Err((IssueKind::Chain, "header belongs to a different block".to_owned())),
+        Err(error) => Err((IssueKind::Unreadable, format!("failed to decode block header: {error}"))),
     }
 }

@@ -1,6 +1,6 @@
-//! Reading a range of rows one by one, from a view that can only be scanned.
+//! A pull-based cursor over a range of rows, built on a view that only supports scans.
 //!
-//! Owns how many rows are in memory at once. Must never read a row twice.
+//! Rows are read in bounded chunks, and each row is read only once.
 
 use std::collections::VecDeque;
 
@@ -8,7 +8,7 @@ use ledger_proof::ReadFault;
 
 use crate::view::{Family, StateView};
 
-/// Most rows read at once.
+/// Maximum number of rows per chunk.
 const ROWS_AT_ONCE: usize = 1_024;
 /// Bytes read at once; the last row may exceed them.
 const BYTES_AT_ONCE: usize = 1 << 20;
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_comes_once_however_many_there_are() {
+    fn cursor_returns_each_row_once_across_chunks() {
         for count in [1, 2, 1_024, 1_025, 1_026, 3_000] {
             let rows = numbers(count + 5);
             let mut cursor = cursor(&rows, count);

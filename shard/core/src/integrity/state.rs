@@ -1,7 +1,7 @@
-//! The current keys and their root, superseded records, and idempotency keys.
+//! Checks a vault's current keys and their root, its history records, and its sessions.
 //!
-//! Owns the comparison of every stored key with its record, and of their root with the tip. Must never read the stored
-//! tree: the root is computed from the keys alone.
+//! Every stored value is compared with its record. The state root is computed from the keys alone, without reading the
+//! stored tree, and compared with the tip.
 
 use ledger_proof::tree::bits;
 use ledger_proof::{Record, hash};
@@ -26,7 +26,7 @@ impl Check<'_> {
             }
         }
         if (keys, root.finish()) != (self.row.state_keys, self.row.state_root) {
-            let what = "the stored keys do not have the root or number that the tip commits to";
+            let what = "root or count of the stored keys does not match the tip";
             self.issue(self.row.height, IssueKind::StateRoot, what)?;
         }
         Ok(())
@@ -37,23 +37,23 @@ impl Check<'_> {
         let tip = self.row.height;
         let split = split_latest(value).filter(|_| StateKey::from_bytes(key).is_some());
         let Some((record, value)) = split else {
-            self.issue(tip, IssueKind::Unreadable, "a stored key or its record is malformed")?;
+            self.issue(tip, IssueKind::Unreadable, "malformed state key or record")?;
             return Ok(false);
         };
         let decoded = match Record::decode(record) {
             Ok(decoded) => decoded,
             Err(error) => {
-                self.unreadable(tip, "a record", &error)?;
+                self.unreadable(tip, "failed to decode record", &error)?;
                 return Ok(false);
             }
         };
         let height = decoded.modified_height.min(tip);
         if decoded.value_hash != hash::plain(value) {
-            let what = "a value is not the one that its record commits to";
+            let what = "value does not match the hash in its record";
             self.issue(height, IssueKind::Record, what)?;
         }
         if decoded.modified_height > tip {
-            self.issue(tip, IssueKind::Record, "a record is of a block after the tip")?;
+            self.issue(tip, IssueKind::Record, "record refers to a block beyond the tip")?;
         }
         root.push(key, hash::plain(record));
         Ok(true)
@@ -70,17 +70,17 @@ impl Check<'_> {
                 self.issue(
                     tip,
                     IssueKind::Unreadable,
-                    "the key of an earlier record is malformed",
+                    "malformed history key",
                 )?;
                 continue;
             };
             match Record::decode(&value) {
                 Ok(record) if superseded <= tip && record.modified_height < superseded => {}
                 Ok(_) => {
-                    let what = "an earlier record is of no earlier block than its successor";
+                    let what = "history record has an invalid height range";
                     self.issue(superseded.min(tip), IssueKind::Record, what)?;
                 }
-                Err(error) => self.unreadable(superseded.min(tip), "an earlier record", &error)?,
+                Err(error) => self.unreadable(superseded.min(tip), "failed to decode history record", &error)?,
             }
         }
         Ok(())
@@ -98,20 +98,20 @@ impl Check<'_> {
                 Ok(SessionsRow::Key(session)) => {
                     keys += 1;
                     if session.height > tip {
-                        let what = "an idempotency key is of a block after the tip";
+                        let what = "idempotency key refers to a block beyond the tip";
                         self.issue(tip, IssueKind::Session, what)?;
                     }
                 }
-                // No sequence of writes gets there.
+                // No realistic sequence of writes reaches this value.
                 Ok(SessionsRow::Client(client)) if client.last_sequence == u64::MAX => {
-                    self.issue(tip, IssueKind::Session, "a client has no sequence number left")?;
+                    self.issue(tip, IssueKind::Session, "client has exhausted its sequence numbers")?;
                 }
                 Ok(SessionsRow::Client(_)) => {}
-                Err(error) => self.unreadable(tip, "a client's row", &error)?,
+                Err(error) => self.unreadable(tip, "failed to decode session row", &error)?,
             }
         }
         if keys != self.row.session_rows {
-            let what = "the vault has more or fewer idempotency keys than its row names";
+            let what = "number of idempotency keys does not match the vault row";
             self.issue(tip, IssueKind::Session, what)?;
         }
         Ok(())

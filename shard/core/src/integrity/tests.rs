@@ -45,7 +45,7 @@ fn with_other_end(rows: &mut MemoryRows, family: Family, key: Vec<u8>) {
 }
 
 #[test]
-fn a_whole_vault_has_no_issues() {
+fn check_of_intact_vault_finds_no_issues() {
     let rows = whole();
     for is_full in [false, true] {
         assert_eq!(checked(&rows, is_full), []);
@@ -56,7 +56,7 @@ fn a_whole_vault_has_no_issues() {
 }
 
 #[test]
-fn every_row_that_is_another_one_is_found() {
+fn check_detects_changed_and_missing_rows() {
     use IssueKind::{BlockLog, Body, Chain, Record, StateRoot};
     let key = |text: &str| latest_key(vault(), StateKey::entity(text).as_bytes());
     let node = LogNodeRow { level: 2, index: 1 };
@@ -112,7 +112,7 @@ fn forge_state_root(rows: &mut MemoryRows) {
 }
 
 #[test]
-fn a_chain_that_only_agrees_with_itself_is_found() {
+fn check_detects_self_consistent_forged_chain() {
     let mut rows = whole();
     forge_state_root(&mut rows);
     assert_eq!(checked(&rows, false), [(BLOCKS, IssueKind::StateRoot)]);
@@ -137,7 +137,7 @@ fn snapshot_with_next_page_id_out_of_range_is_rejected() {
 }
 
 #[test]
-fn no_more_issues_are_reported_than_the_bound() {
+fn check_limits_number_of_issues() {
     let mut machine = Machine::new();
     let keys: Vec<_> = (0..ISSUES_MAX + 50).map(|number| format!("{number:03}")).collect();
     machine.commit(&keys.iter().map(|key| set(key, "1")).collect::<Vec<_>>());

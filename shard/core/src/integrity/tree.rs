@@ -1,8 +1,7 @@
-//! The stored state tree of a vault: anchors, pages, and retired versions.
+//! Checks a vault's stored state tree: anchors, pages and retired pages.
 //!
-//! Owns the check that every row of the family belongs to the tree of some anchor, that no retired page is still used by
-//! a later tree, and that the newest tree leads to every key. Must run after the headers and keys were checked: it
-//! compares with them.
+//! Every row must belong to the tree of some anchor, no later tree may use a retired page, and the newest tree must
+//! reach every key. This pass relies on the headers and keys, so it runs after they have been checked.
 
 use std::collections::BTreeSet;
 
@@ -41,12 +40,12 @@ impl Check<'_> {
         let mut walk = Walk { check: self, expected: Counts::default() };
         let mut before: Option<TreeAnchor> = None;
         while let Some((key, value)) = anchors.next()? {
-            let anchor = TreeAnchor::decode(&value).map_err(|_| wrong("an anchor is malformed"))?;
+            let anchor = TreeAnchor::decode(&value).map_err(|_| wrong("malformed tree anchor"))?;
             let is_its_own =
                 split_tree_key(&key) == Some(TreeRow::Anchor { height: anchor.height });
             if !is_its_own || anchor.height >= newest.height {
                 return Err(wrong(
-                    "an anchor has another height than its key, or is no earlier one",
+                    "tree anchor height does not match its key or is not below the newest anchor",
                 ));
             }
             walk.expected.anchors += 1;
@@ -57,7 +56,7 @@ impl Check<'_> {
         let expected = walk.expected;
         match found == expected {
             true => Ok(()),
-            false => Err(wrong(format!("its trees have {expected:?}, but there are {found:?}"))),
+            false => Err(wrong(format!("tree row counts differ: expected {expected:?}, found {found:?}"))),
         }
     }
 
@@ -71,21 +70,21 @@ impl Check<'_> {
                 Some(TreeRow::Anchor { .. }) => counts.anchors += 1,
                 Some(TreeRow::Page { .. }) => counts.pages += 1,
                 Some(TreeRow::Retired(_)) => counts.retired += 1,
-                None => return Err(wrong("a row of its tree is none that is known")),
+                None => return Err(wrong("unknown kind of tree row")),
             }
         }
         Ok(counts)
     }
 
-    /// Opens the vault as a node does: block log, stored pages, and the blocks above their anchor. Then looks up every
-    /// key, because the position where a bucket's keys begin is in no hash.
+    /// Loads the vault as a node does: block log, stored pages, and the blocks above their anchor. Then looks up every
+    /// key, because no hash covers the position at which a bucket's keys begin.
     pub(super) fn leaves(&mut self) -> Result<(), Halt> {
         let (vault, view) = (self.vault, self.view);
         let config = ApplyConfig { tree_cache_bytes: TREE_BYTES, ..ApplyConfig::default() };
         let mut applier = Applier::new(config);
         let mut look_up = |keys: &[StateKey]| match applier.prove(vault, keys, None, view) {
             Ok(proof) if proof.keys.iter().all(|key| key.value.is_some()) => Ok(()),
-            Ok(_) => Err(wrong("a key of the rows is not in the tree")),
+            Ok(_) => Err(wrong("stored key is missing from the state tree")),
             Err(error) => Err(wrong(error.to_string())),
         };
         look_up(&[])?;
@@ -124,7 +123,7 @@ impl Walk<'_, '_> {
         let header = query::block_header(view, vault, anchor.height);
         let header = header.map(|(header, _)| (header.state_root, header.state_keys));
         if header.ok() != Some((anchor.root, anchor.leaf_count)) {
-            return Err(wrong("an anchor is not of the block at its height"));
+            return Err(wrong("tree anchor does not match the block at its height"));
         }
         // Pages shared with the previous tree. Everything below them is unchanged too.
         let mut taken_over = BTreeSet::new();
@@ -135,7 +134,7 @@ impl Walk<'_, '_> {
                 continue;
             }
             if page.height > anchor.height || (before.is_some() && page.height != anchor.height) {
-                return Err(wrong("a page is of no flush that leads to it"));
+                return Err(wrong("tree page height does not match the flush that references it"));
             }
             self.expected.pages += 1;
             waiting.extend(self.read(page)?);
@@ -149,14 +148,14 @@ impl Walk<'_, '_> {
             let (retired_height, PageReference { id, height, .. }) = (anchor.height, page);
             let key = retired_page_key(vault, RetiredPage { retired_height, id, height });
             if view.get(Family::Tree, &key)?.is_none_or(|value| !value.is_empty()) {
-                return Err(wrong("a page is in no later tree and not named as retired"));
+                return Err(wrong("tree page is unreferenced but not marked as retired"));
             }
             self.expected.retired += 1;
             waiting.extend(self.read(page)?);
         }
         match taken_over.is_empty() {
             true => Ok(()),
-            false => Err(wrong("a page is older than its tree, but not of the one before")),
+            false => Err(wrong("tree reuses an old page that is not in the previous tree")),
         }
     }
 
@@ -165,11 +164,11 @@ impl Walk<'_, '_> {
         self.check.step()?;
         let key = tree_page_key(self.check.vault, page.id, page.height);
         let bytes = self.check.view.get(Family::Tree, &key)?;
-        match PageSummary::read(&bytes.ok_or_else(|| wrong("a page is missing"))?) {
+        match PageSummary::read(&bytes.ok_or_else(|| wrong("tree page is missing"))?) {
             Ok(found) if (found.root, found.leaf_count) == (page.root, page.leaf_count) => {
                 Ok(found.pages)
             }
-            Ok(_) => Err(wrong("a page has another hash or count than what leads to it")),
+            Ok(_) => Err(wrong("tree page hash or leaf count does not match its reference")),
             Err(ReadFault::Corrupt { what }) => Err(wrong(what)),
             Err(other) => Err(other.into()),
         }

@@ -1,4 +1,4 @@
-//! A cluster of cores in one thread, with a network and disks that lose whatever they are allowed to lose.
+//! A single-threaded cluster of cores, with a lossy network and disks that lose unsynced writes.
 //!
 //! Scripts in `testdata/node_core` are fixed scenarios; the simulator generates its own.
 
@@ -215,16 +215,16 @@ impl Cluster {
         }
         for ended in effects.stopped.drain(..) {
             let shard = ended.shard;
-            assert!(node.core.status(shard).is_none(), "a replica that has ended does not run");
+            assert!(node.core.status(shard).is_none(), "a stopped replica must not be running");
             let is_busy = node.unsynced.iter().any(|one| one.shard == shard);
-            assert!(!is_busy, "none of its writes is under way");
+            assert!(!is_busy, "a stopped replica must have no writes in progress");
             self.events.push(format!("n{id} group {shard}: {} has stopped", ended.replica_id));
         }
         for one in &effects.truncations {
             let disk = node.durable.get_mut(&one.shard).expect("known shard");
-            assert!(one.index <= disk.row.applied_index, "only applied entries are forgotten");
+            assert!(one.index <= disk.row.applied_index, "only applied entries are truncated");
             let gone = disk.entries.extract_if(one.first..=one.index, |_, _| true).count() as u64;
-            assert_eq!(gone, one.index + 1 - one.first, "what is forgotten was there");
+            assert_eq!(gone, one.index + 1 - one.first, "truncated entries must have existed");
             disk.truncated = (one.index, one.term);
         }
         if !node.slow_disk {
@@ -421,7 +421,7 @@ impl Cluster {
         }
     }
 
-    /// Ends a replica that was removed from its shard.
+    /// Stops a replica that was removed from its shard.
     fn stop(&mut self, id: u64, shard: u64, replica: u64) {
         let (shard, replica_id) = (ShardId(shard), ReplicaId(replica));
         self.step(id, vec![Input::Stop { shard, replica_id }]);
@@ -687,7 +687,7 @@ fn scripts() {
 }
 
 #[test]
-fn a_follower_far_behind_costs_one_fetch_for_each_range() {
+fn lagging_follower_causes_one_fetch_per_range() {
     let mut cluster = Cluster::new(3, 1, 100_000);
     cluster.tick(20);
     cluster.cut.insert(3);
@@ -719,7 +719,7 @@ fn a_follower_far_behind_costs_one_fetch_for_each_range() {
 }
 
 #[test]
-fn a_member_that_is_down_counts_as_lag() {
+fn status_counts_down_member_as_lag() {
     let (mut cluster, leader) = elected();
     let seen = |cluster: &Cluster| {
         let status = cluster.status(leader);
@@ -740,7 +740,7 @@ fn a_member_that_is_down_counts_as_lag() {
 }
 
 #[test]
-fn a_replica_that_comes_back_knows_from_the_first_word_what_it_has_missed() {
+fn restarted_replica_learns_its_lag_from_first_heartbeat() {
     let (mut cluster, leader) = elected();
     let away = (1..=3).find(|id| *id != leader).expect("there are three");
     cluster.crash(away);
@@ -750,7 +750,7 @@ fn a_replica_that_comes_back_knows_from_the_first_word_what_it_has_missed() {
     }
     cluster.start(away);
     let behind = |cluster: &Cluster| cluster.status(away).behind;
-    assert_eq!(behind(&cluster), None, "nobody has spoken to it yet");
+    assert_eq!(behind(&cluster), None, "no leader has contacted it yet");
     // One heartbeat, without its responses.
     while behind(&cluster).is_none() {
         cluster.now_ms += 50;
@@ -768,7 +768,7 @@ fn a_replica_that_comes_back_knows_from_the_first_word_what_it_has_missed() {
 }
 
 #[test]
-fn a_replica_that_starts_later_knows_its_preferred_leader() {
+fn preferred_leader_applies_to_replica_started_later() {
     let mut cluster = Cluster::new(3, 1, 100_000);
     let preferred = BTreeMap::from([(ShardId(0), ReplicaId(3))]);
     for id in 1..=3 {
@@ -783,7 +783,7 @@ fn a_replica_that_starts_later_knows_its_preferred_leader() {
 }
 
 #[test]
-fn requests_wait_for_a_transfer_until_a_mebibyte_waits_already() {
+fn leadership_transfer_queues_proposals_up_to_one_mebibyte() {
     let mut cluster = Cluster::new(3, 1, 100_000);
     cluster.tick(20);
     let leader = cluster.leader(0).expect("elected");
@@ -801,7 +801,7 @@ fn requests_wait_for_a_transfer_until_a_mebibyte_waits_already() {
 }
 
 #[test]
-fn only_followers_of_the_prompt_shard_apply_without_a_heartbeat() {
+fn prompt_shard_followers_apply_without_waiting_for_heartbeat() {
     let mut cluster = Cluster::new(3, 2, 100_000);
     for id in 1..=3 {
         let node = cluster.nodes.get_mut(&id).expect("known node");
@@ -827,7 +827,7 @@ fn only_followers_of_the_prompt_shard_apply_without_a_heartbeat() {
 }
 
 #[test]
-fn a_replica_with_a_damaged_state_is_not_given_the_lead() {
+fn leadership_transfer_skips_corrupt_replica() {
     let (mut cluster, leader) = elected();
     let damaged = (1..=3).find(|id| *id != leader).expect("there are three");
     let seen = |cluster: &Cluster, id: u64| {
@@ -858,7 +858,7 @@ fn a_replica_with_a_damaged_state_is_not_given_the_lead() {
 }
 
 #[test]
-fn a_leader_that_is_to_leave_and_does_not_know_of_a_damaged_state_yet_keeps_the_lead() {
+fn leadership_transfer_to_replica_not_yet_known_corrupt_is_aborted() {
     let (mut cluster, damaged) = elected();
     // Nothing repairs it for now.
     cluster.hold = true;
@@ -883,7 +883,7 @@ fn a_leader_that_is_to_leave_and_does_not_know_of_a_damaged_state_yet_keeps_the_
 }
 
 #[test]
-fn an_ineligible_node_is_elected_only_where_no_other_can_be() {
+fn ineligible_node_is_elected_only_as_last_resort() {
     let (mut cluster, ineligible) = elected();
     let (second, third) = (ineligible % 3 + 1, (ineligible + 1) % 3 + 1);
     cluster.step(ineligible, vec![Input::Ineligible(true)]);
@@ -891,7 +891,7 @@ fn an_ineligible_node_is_elected_only_where_no_other_can_be() {
     cluster.deliver();
     for _ in 0..200 {
         cluster.tick(1);
-        assert_eq!(cluster.leader(0), Some(second), "nobody gives the lead back");
+        assert_eq!(cluster.leader(0), Some(second), "leadership is not transferred back");
     }
     cluster.crash(second);
     cluster.tick(60);
@@ -906,7 +906,7 @@ fn an_ineligible_node_is_elected_only_where_no_other_can_be() {
 }
 
 #[test]
-fn a_node_that_gives_its_lead_up_asks_first_who_may_lead() {
+fn leadership_transfer_prefers_eligible_nodes() {
     let (mut cluster, leader) = elected();
     let (second, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     for (ineligible, eligible) in [(second, third), (third, second)] {
@@ -923,7 +923,7 @@ fn a_node_that_gives_its_lead_up_asks_first_who_may_lead() {
             cluster.deliver();
         }
     }
-    // One that should not lead is better than none.
+    // An ineligible leader is better than none.
     cluster.step(second, vec![Input::Ineligible(true)]);
     cluster.step(third, vec![Input::Ineligible(false)]);
     cluster.tick(10);
@@ -941,7 +941,7 @@ fn a_node_that_gives_its_lead_up_asks_first_who_may_lead() {
     cluster.transfer(second, 0, leader);
     cluster.tick(10);
     assert_eq!(cluster.leader(0), Some(leader));
-    // If nobody else may lead, another one is asked each time.
+    // If no other node is eligible, the attempts rotate through all voters.
     cluster.step(second, vec![Input::Ineligible(true)]);
     cluster.step(third, vec![Input::Ineligible(true)]);
     cluster.tick(10);
@@ -951,13 +951,13 @@ fn a_node_that_gives_its_lead_up_asks_first_who_may_lead() {
 }
 
 #[test]
-fn a_preferred_leader_that_always_gives_the_lead_away_gets_it_ever_more_seldom() {
+fn leadership_transfer_to_preferred_voter_backs_off() {
     let (mut cluster, preferred) = elected();
     let other = (1..=3).find(|id| *id != preferred).expect("there are three");
     let mut times = 0;
     for _ in 0..2_000 {
         if cluster.leader(0) == Some(preferred) {
-            // It is to leave the shard.
+            // As if the node were about to leave the shard.
             cluster.transfer(preferred, 0, other);
             cluster.deliver();
             times += 1;
@@ -969,7 +969,7 @@ fn a_preferred_leader_that_always_gives_the_lead_away_gets_it_ever_more_seldom()
 }
 
 #[test]
-fn a_damaged_leader_that_can_help_nobody_steps_aside_for_one_that_can() {
+fn corrupt_leader_steps_down_for_replica_that_can_repair_others() {
     let (mut cluster, leader) = elected();
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     let (damaged, away) = (others[0], others[1]);
@@ -978,7 +978,7 @@ fn a_damaged_leader_that_can_help_nobody_steps_aside_for_one_that_can() {
         cluster.propose(leader, 0, &format!("w{number}"));
         cluster.tick(1);
     }
-    // The leader's state and log are damaged, and the state of the only other copy with all entries.
+    // The leader's state and log are corrupt, and so is the state of the only other replica with all entries.
     cluster.hold = true;
     cluster.unreadable_logs.insert(leader);
     cluster.damage(damaged, 0, false);
@@ -991,7 +991,7 @@ fn a_damaged_leader_that_can_help_nobody_steps_aside_for_one_that_can() {
     cluster.hold = false;
     cluster.tick(200);
     assert!(cluster.status(leader).is_damaged && cluster.status(damaged).is_damaged);
-    assert_eq!(cluster.leader(0), Some(leader), "nobody could do better");
+    assert_eq!(cluster.leader(0), Some(leader), "no better leader is available");
     cluster.start(away);
     cluster.tick(400);
     cluster.check_repaired();

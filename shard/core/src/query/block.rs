@@ -1,6 +1,6 @@
 //! Reads of blocks and of the block log.
 //!
-//! Owns assembling a stored block. Must never verify it: the caller does.
+//! Blocks are returned as stored. Verifying them is up to the caller.
 
 use ledger_proof::block_log::HEADER_LEN;
 use ledger_proof::{BlockHeader, Frontier, Tile, TileError, Transaction, block_log};
@@ -45,7 +45,7 @@ pub fn block(
     let (header, header_bytes) = header(view, vault, height)?;
     let mut transactions = Vec::new();
     if height > 0 {
-        let corrupt = |_| ReadFault::Corrupt { what: "a block body is malformed" };
+        let corrupt = |_| ReadFault::Corrupt { what: "malformed block body" };
         let body = stored_body(view, vault, height)?;
         for bytes in decode_body(&body).map_err(corrupt)? {
             let transaction = Transaction::decode(bytes).map_err(corrupt)?;
@@ -142,7 +142,7 @@ fn header(
     vault: VaultRef,
     height: u64,
 ) -> Result<(BlockHeader, [u8; HEADER_LEN]), QueryError> {
-    let corrupt = |_| ReadFault::Corrupt { what: "a block header is malformed" };
+    let corrupt = |_| ReadFault::Corrupt { what: "malformed block header" };
     let bytes = stored_header_bytes(view, vault, height)?;
     Ok((BlockHeader::decode(&bytes).map_err(corrupt)?, bytes))
 }

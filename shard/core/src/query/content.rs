@@ -1,7 +1,7 @@
-//! Everything that a vault held at one height: its entities, then its relationships, page by page.
+//! Paginated read of a vault's entire content at one height: its entities, then its relationships.
 //!
-//! Owns the order, the size of a page, and that all pages are read at the same height and time. Exports and snapshots of
-//! vaults both read through it. Must never know how its items are encoded.
+//! All pages are read at the same height and time. Exports and vault snapshots both use this, and do their own
+//! encoding.
 
 use ledger_types::VaultRef;
 use ledger_types::limits::{EXPORT_CHUNK_BYTES, PAGE_ITEMS_MAX};
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn all_of_a_vault_comes_once_in_order_and_of_one_height() {
+    fn content_returns_each_item_once_in_order_at_one_height() {
         let mut machine = Machine::new();
         let large = "x".repeat(EXPORT_CHUNK_BYTES / 2);
         machine.commit(&[set("a", &large), set("b", &large), set("c", "1")]);

@@ -1,7 +1,7 @@
-//! What has expired in a vault by a given time: its entities, and after its deletion the vault itself.
+//! Finds expired entities, and deleted vaults that are due for a purge.
 //!
-//! Must never change anything: an expired entity is hidden from reads at once and stays in the state until its removal
-//! is proposed.
+//! These queries are read-only. An expired entity is hidden from reads immediately, but stays in the state until its
+//! removal is proposed.
 
 use ledger_proof::{ReadFault, Record};
 use ledger_types::{StateKey, VaultRef};
@@ -30,11 +30,11 @@ pub struct Expiry {
 /// Limits of one step of a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StepLimits {
-    /// Most entities that are read.
+    /// Maximum number of entities to read.
     pub rows_max: usize,
     /// Bytes of rows after which the step ends; its first row is always read.
     pub bytes_max: usize,
-    /// Most expired entities that are returned.
+    /// Maximum number of expired entities to return.
     pub found_max: usize,
 }
 
@@ -47,8 +47,8 @@ pub struct ExpiryStep {
     pub next: Option<String>,
 }
 
-/// Scans the entities at the vault's tip after the key `after` for those that expire at `time_s` or before, within the
-/// limits. Errors if the vault is not here or a row is malformed.
+/// Scans the entities at the vault's tip after the key `after`, within the limits, for those that expire at or before
+/// `time_s`. Fails if the vault is not stored locally or a row is malformed.
 pub fn expiry_step(
     view: &dyn StateView,
     vault: VaultRef,
@@ -82,8 +82,8 @@ pub fn expiry_step(
     Ok(step)
 }
 
-/// Scans the entities at the vault's tip for those that expire at `time_s` or before, and returns at most `max` of
-/// them. Reads every entity of the vault. Errors if the vault is not here or a row is malformed.
+/// Returns at most `max` entities at the vault's tip that expire at or before `time_s`. Reads every entity of the
+/// vault. Fails if the vault is not stored locally or a row is malformed.
 pub fn expiry(
     view: &dyn StateView,
     vault: VaultRef,
@@ -108,7 +108,7 @@ pub fn expiry(
 }
 
 fn malformed() -> ReadFault {
-    ReadFault::Corrupt { what: "an entity's row is malformed" }
+    ReadFault::Corrupt { what: "malformed entity row" }
 }
 
 fn record_of(row: &[u8]) -> Result<Record, ReadFault> {
@@ -122,7 +122,7 @@ mod tests {
     use crate::apply::tests_harness::{Machine, START_S, relate, set, set_until, vault};
 
     #[test]
-    fn expired_entities_are_found_up_to_a_number_and_the_next_one_is_reported() {
+    fn expiry_returns_limited_keys_and_next_expiry_time() {
         let mut machine = Machine::new();
         let later = START_S + 100;
         machine.commit(&[
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_of_any_size_find_what_has_expired_and_each_entity_once() {
+    fn expiry_step_finds_each_expired_entity_once_for_any_limit() {
         const COUNT: u64 = 40;
         let mut machine = Machine::new();
         let later = START_S + 100;
@@ -179,7 +179,7 @@ mod tests {
                 if step.next.is_none() {
                     break;
                 }
-                assert!(step.next > after, "a step goes on");
+                assert!(step.next > after, "each step makes progress");
                 after = step.next;
             }
             assert_eq!(found, all.expired, "{limits:?}");

@@ -1,7 +1,7 @@
-//! Ordered lists of entities, relationships and distinct resources, page by page, all pages at one height.
+//! Ordered, paginated lists of entities, relationships and distinct resources, with all pages at one height.
 //!
-//! Owns the order, the filters and where a page ends. Must never end a page early for any reason but its limits, nor
-//! read all relationships of a resource that has many only to get to the next one.
+//! A page ends early only at one of its limits. Listing resources seeks past a resource with many relationships instead
+//! of reading them all.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ const ITEM_BYTES: usize = 32;
 pub struct PageLimits<'a> {
     /// Cursor of the previous page; `None` for the first page.
     pub after: Option<&'a [u8]>,
-    /// Most items; at least 1.
+    /// Maximum number of items; at least 1.
     pub items_max: usize,
     /// Bytes after which the page ends; its first item is always included.
     pub bytes_max: usize,
@@ -137,7 +137,7 @@ pub fn relationships(
     let list = list.with_rows(limits.rows_max);
     let cut_at = list.visit(limits.after, &mut |key, record, _| {
         let parts = StateKey::as_relationship(key)
-            .ok_or(ReadFault::Corrupt { what: "a relationship's state key is malformed" })?;
+            .ok_or(ReadFault::Corrupt { what: "malformed relationship state key" })?;
         let wanted = [(resource, parts.0), (relation, parts.1), (subject, parts.2)];
         if wanted.iter().any(|(wanted, part)| wanted.is_some_and(|wanted| wanted != *part)) {
             return Ok(ControlFlow::Continue(()));
@@ -169,7 +169,7 @@ struct PageBuilder<T> {
 impl<T> PageBuilder<T> {
     fn new(height: u64, limits: PageLimits<'_>) -> PageBuilder<T> {
         let PageLimits { items_max, bytes_max, .. } = limits;
-        assert!(items_max > 0, "a page has room for an item");
+        assert!(items_max > 0, "the page size must be at least 1");
         let (items, last_key) = (Vec::new(), Vec::new());
         let bytes_left = bytes_max;
         PageBuilder { height, items, items_max, bytes_left, last_key, has_more: false }
@@ -186,7 +186,7 @@ impl<T> PageBuilder<T> {
 
     /// Adds an item; its key becomes the next page's cursor if it is the last one.
     fn offer(&mut self, key: &[u8], item: T, bytes: usize) -> ControlFlow<()> {
-        assert!(!self.is_full(), "a page has at most as many items as asked for");
+        assert!(!self.is_full(), "the page is already full");
         let bytes = bytes + ITEM_BYTES;
         if bytes > self.bytes_left && !self.items.is_empty() {
             return self.end();
@@ -401,7 +401,7 @@ impl<'a> List<'a> {
         found: &mut BTreeMap<Vec<u8>, Version>,
     ) -> Result<HistoryStep, ReadFault> {
         let (key, superseded, _) = split_history_key(row_key)
-            .ok_or(ReadFault::Corrupt { what: "a history key is malformed" })?;
+            .ok_or(ReadFault::Corrupt { what: "malformed history key" })?;
         if key != keys.current {
             if keys.seen == keys.keys_max {
                 return Ok(HistoryStep::Full);
@@ -442,9 +442,9 @@ enum HistoryStep {
     Row,
     /// At this key.
     From(Vec<u8>),
-    /// Nowhere: the maximum number of keys was read.
+    /// Stop: the maximum number of keys was read.
     Full,
-    /// Nowhere: there are no more rows.
+    /// Stop: there are no more rows.
     End,
 }
 

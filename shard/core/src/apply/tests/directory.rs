@@ -72,7 +72,7 @@ pub(super) fn directories() -> [MemoryRows; 2] {
 }
 
 #[test]
-fn commands_of_one_entry_see_each_other_as_if_they_came_one_by_one() {
+fn system_commands_in_one_entry_see_earlier_ones() {
     let commands = commands();
     let (together, answers) = run(&[&commands]);
     let one_by_one: Vec<&[Vec<u8>]> = commands.chunks(1).collect();
@@ -98,7 +98,7 @@ fn commands_of_one_entry_see_each_other_as_if_they_came_one_by_one() {
     assert!(all(&together).len() > 8);
     assert_eq!(all(&together), all(&separate));
     let one = block(&together, VaultRef::SYSTEM, 1).unwrap();
-    assert_eq!(one.transactions.len(), 5, "a refusal is no transaction");
+    assert_eq!(one.transactions.len(), 5, "a rejected command produces no transaction");
     let (first, _) = &one.transactions[0];
     assert_eq!((first.client.as_str(), first.dedup), ("_system", Dedup::None));
     let mut ids: Vec<_> =
@@ -110,7 +110,7 @@ fn commands_of_one_entry_see_each_other_as_if_they_came_one_by_one() {
 }
 
 #[test]
-fn a_scan_shows_the_store_with_the_rounds_changes_in_order() {
+fn scan_merges_store_with_batch_changes_in_order() {
     let mut rows = founded_rows();
     let run = |rows: &MemoryRows, operations: &[Operation]| {
         let mut batch = VaultBatch::new(VaultRef::SYSTEM);

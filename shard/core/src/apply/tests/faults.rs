@@ -1,4 +1,4 @@
-//! The one rule of apply, and entries at which a replica must stop.
+//! The ownership rule, and entries that cause fatal errors.
 
 use ledger_proof::ReadFault;
 use ledger_types::{OwnerEpoch, ReplicaId, ShardId, VaultRef};
@@ -15,7 +15,7 @@ use crate::rows::{
 use crate::view::{Family, RowWrite, StateView as _};
 
 #[test]
-fn a_command_for_another_epoch_or_vault_is_refused() {
+fn command_for_wrong_epoch_or_vault_is_rejected() {
     let mut machine = Machine::new();
     let body = write(&[set("a", "1")]).encode();
     let later = command_at(vault(), OwnerEpoch(2), CommandKind::Write, &body);
@@ -33,7 +33,7 @@ fn a_command_for_another_epoch_or_vault_is_refused() {
 }
 
 #[test]
-fn clients_cannot_reach_the_directory_and_directory_commands_nothing_else() {
+fn command_scope_separates_system_vault_from_client_vaults() {
     let mut machine = Machine::new();
     let body = write(&[set("a", "1")]).encode();
     let results = machine.commands(&[
@@ -45,7 +45,7 @@ fn clients_cannot_reach_the_directory_and_directory_commands_nothing_else() {
 }
 
 #[test]
-fn a_vault_that_the_shard_gave_away_is_not_created_again() {
+fn released_vault_is_not_recreated() {
     let mut machine = Machine::empty(Default::default());
     let owned = OwnedRow { owner_epoch: OwnerEpoch(4), state: OwnedState::Released };
     let (family, key) = (Family::Vaults, owned_row_key(SHARD, vault()));
@@ -57,7 +57,7 @@ fn a_vault_that_the_shard_gave_away_is_not_created_again() {
 }
 
 #[test]
-fn a_vault_can_be_created_and_written_in_one_entry() {
+fn vault_can_be_created_and_written_in_one_entry() {
     let mut machine = Machine::empty(Default::default());
     let results =
         machine.commands(&[create_vault(vault()), command(vault(), &write(&[set("a", "1")]))]);
@@ -68,7 +68,7 @@ fn a_vault_can_be_created_and_written_in_one_entry() {
 }
 
 #[test]
-fn replayed_entries_change_nothing_and_answer_nobody() {
+fn replayed_entries_change_nothing_and_return_no_results() {
     let mut machine = Machine::empty(Default::default());
     let mut entries = vec![machine.entry(&[create_vault(vault())])];
     for key in 1..=4 {
@@ -87,14 +87,14 @@ fn replayed_entries_change_nothing_and_answer_nobody() {
 }
 
 #[test]
-fn a_vault_that_outlived_the_rebuild_of_its_shard_is_in_the_table_again() {
+fn vault_that_survives_shard_rebuild_reenters_ownership_table() {
     let mut machine = Machine::new();
     let (other, before) = (VaultRef::new(1, 2), machine.rows.clone());
     let entries = [create_vault(other), command(other, &write(&[set("a", "1")]))]
         .map(|command| machine.entry(&[command]));
     machine.apply_batch(&entries);
     let after = machine.rows.clone();
-    // The snapshot was from before the vault, and the rebuild could not read the table that had it.
+    // The snapshot predates the vault, and the rebuild failed to read the old ownership table.
     for key in [shard_row_key(SHARD), owned_row_key(SHARD, other)] {
         let (family, value) = (Family::Vaults, before.get(Family::Vaults, &key).unwrap());
         machine.rows.write([RowWrite { family, key, value }]);
@@ -103,7 +103,7 @@ fn a_vault_that_outlived_the_rebuild_of_its_shard_is_in_the_table_again() {
     for entry in entries {
         assert!(machine.apply_batch(&[entry]).blocks.is_empty(), "the vault has it already");
         let line = machine.rows.get(Family::Vaults, &owned_row_key(SHARD, other)).unwrap();
-        assert!(line.is_some(), "no state of the shard lacks the vault from its first entry on");
+        assert!(line.is_some(), "the ownership table lists the vault from its first entry on");
     }
     assert_eq!(machine.rows, after);
 }
@@ -126,7 +126,7 @@ fn vault_with_the_highest_id_is_not_created() {
 }
 
 #[test]
-fn corrupt_session_state_is_a_fault_and_no_panic() {
+fn corrupt_session_state_returns_error_without_panic() {
     let is_corrupt = |change: &dyn Fn(&mut Machine) -> RowWrite| {
         let mut machine = Machine::with(ApplyConfig { session_rows_max: 1, ..Default::default() });
         let row = change(&mut machine);
@@ -167,7 +167,7 @@ fn entry_of_feature_level_zero_does_not_enter_a_log() {
 }
 
 #[test]
-fn entries_at_which_a_replica_stops() {
+fn invalid_entries_stop_the_replica() {
     let mut stopped = Vec::new();
     let mut stop = |change: &dyn Fn(&mut Machine) -> LogEntry| {
         let mut machine = Machine::new();

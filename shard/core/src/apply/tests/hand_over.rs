@@ -1,4 +1,4 @@
-//! A vault changes hands between two shards on the same nodes.
+//! Ownership transfer of a vault between two shards on the same nodes.
 
 use ledger_proof::ReadFault;
 use ledger_types::{Digest, OwnerEpoch, ShardId, StateKey, VaultRef};
@@ -104,7 +104,7 @@ fn wrong_shard(epoch: u64) -> CommandResult {
 }
 
 #[test]
-fn chain_keys_sequences_and_proofs_go_on_over_three_hand_overs() {
+fn vault_move_preserves_chain_keys_sequences_and_proofs() {
     let mut node = Node::new();
     let first = keyed(1, &[set("a", "1"), relate("doc:1", "owner", "user:x")]);
     let answer = node.commit(SHARD, 1, &first);
@@ -116,7 +116,7 @@ fn chain_keys_sequences_and_proofs_go_on_over_three_hand_overs() {
     let (mut owner, mut next) = (SHARD, OTHER);
     for epoch in 2..=4 {
         let before = node.machine.vault_row(vault());
-        // Each command is repeated, as after a lost answer.
+        // Each command is retried, as after a lost response.
         for _ in 0..2 {
             assert_eq!(node.command(owner, release(epoch - 1)), CommandResult::VaultReleased);
         }
@@ -124,7 +124,7 @@ fn chain_keys_sequences_and_proofs_go_on_over_three_hand_overs() {
         assert_eq!((tip.height, tip.block_hash), (before.height, before.block_hash));
         let late = write(&[set("late", "x")]);
         assert_eq!(node.write(owner, epoch - 1, &late), wrong_shard(epoch));
-        assert_eq!(node.released_tip(), tip, "late writes leave what was confirmed as it is");
+        assert_eq!(node.released_tip(), tip, "late writes do not change the confirmed tip");
         for _ in 0..2 {
             assert_eq!(node.command(next, adopt(epoch, Some(tip))), CommandResult::VaultAdopted);
         }
@@ -136,7 +136,7 @@ fn chain_keys_sequences_and_proofs_go_on_over_three_hand_overs() {
         assert_eq!((node.line(owner), node.line(next)), {
             ((epoch, OwnedState::Active), (epoch, OwnedState::Released))
         });
-        // A retry of the first write gets the first answer.
+        // A retry of the first write returns the original result.
         let again = node.commit(owner, epoch, &first);
         let expected = (answer.tx_id, answer.height, true);
         assert_eq!((again.tx_id, again.height, again.repeated), expected);
@@ -154,7 +154,7 @@ fn chain_keys_sequences_and_proofs_go_on_over_three_hand_overs() {
 }
 
 #[test]
-fn a_shard_takes_its_vault_back_whether_it_had_released_it_or_not() {
+fn shard_takes_vault_back_before_or_after_release() {
     for is_released in [true, false] {
         let mut node = Node::new();
         node.commit(SHARD, 1, &keyed(1, &[set("a", "1")]));
@@ -171,7 +171,7 @@ fn a_shard_takes_its_vault_back_whether_it_had_released_it_or_not() {
 }
 
 #[test]
-fn a_shard_that_lost_its_majority_adopts_vaults_closed() {
+fn shard_that_lost_quorum_adopts_vaults_as_recovering() {
     for takes_back in [true, false] {
         let mut node = Node::new();
         node.commit(SHARD, 1, &keyed(1, &[set("a", "1")]));
@@ -206,7 +206,7 @@ fn a_shard_that_lost_its_majority_adopts_vaults_closed() {
 }
 
 #[test]
-fn a_replica_that_missed_its_release_takes_a_vault_back_after_it() {
+fn replica_that_missed_release_readopts_only_after_applying_it() {
     let mut node = Node::new();
     node.commit(SHARD, 1, &keyed(1, &[set("a", "1")]));
     let (family, key) = (Family::Vaults, owned_row_key(SHARD, vault()));
@@ -215,7 +215,7 @@ fn a_replica_that_missed_its_release_takes_a_vault_back_after_it() {
     let taken = adopt(2, Some(node.released_tip()));
     assert_eq!(node.command(OTHER, taken), CommandResult::VaultAdopted);
     assert_eq!(node.command(OTHER, release(2)), CommandResult::VaultReleased);
-    // The vault's row came with a snapshot of the other shard; this one's table is as it was.
+    // The vault's row arrived in a snapshot of the other shard; this shard's table is unchanged.
     node.machine.rows.write([RowWrite { family, key, value: missed }]);
     let back = adopt(3, Some(node.released_tip()));
     assert_eq!(node.command(SHARD, back.clone()), wrong_shard(1));
@@ -224,10 +224,10 @@ fn a_replica_that_missed_its_release_takes_a_vault_back_after_it() {
     assert_eq!(node.line(SHARD), (3, OwnedState::Active));
 }
 
-/// Rows of which some cannot be read.
+/// A view in which some rows are unreadable.
 struct Damaged<'a> {
     rows: &'a MemoryRows,
-    /// Everything of this vault but the lines in the shards' tables.
+    /// All rows of this vault are unreadable, except those in the shards' ownership tables.
     vault: VaultRef,
 }
 
@@ -253,7 +253,7 @@ impl StateView for Damaged<'_> {
 }
 
 #[test]
-fn damage_to_a_vault_that_went_to_another_shard_does_not_stop_the_first() {
+fn corruption_in_moved_vault_does_not_stop_source_shard() {
     let mut node = Node::new();
     node.commit(SHARD, 1, &keyed(1, &[set("a", "1")]));
     let late = node.entry(SHARD, &[command(vault(), &keyed(2, &[set("a", "2")]))]);
@@ -274,7 +274,7 @@ fn damage_to_a_vault_that_went_to_another_shard_does_not_stop_the_first() {
     let late = node.entry(SHARD, &[write, release(1), release(0)]);
     let output = damaged_apply(&mut node, &late).unwrap();
     let results: Vec<_> = output.replies.into_iter().map(|reply| reply.result).collect();
-    assert_eq!(node.batch(&[late]), Ok(results), "an undamaged replica says the same");
+    assert_eq!(node.batch(&[late]), Ok(results), "a healthy replica returns the same results");
     let theirs = command_at(
         vault(),
         OwnerEpoch(2),
@@ -282,11 +282,11 @@ fn damage_to_a_vault_that_went_to_another_shard_does_not_stop_the_first() {
         &keyed(4, &[set("a", "4")]).encode(),
     );
     let theirs = node.entry(OTHER, &[theirs]);
-    assert!(damaged_apply(&mut node, &theirs).is_err(), "the other one needs it");
+    assert!(damaged_apply(&mut node, &theirs).is_err(), "the new owner must read the vault");
 }
 
 #[test]
-fn an_adopted_vault_that_outlived_the_rebuild_of_its_owner_is_in_the_table_again() {
+fn adopted_vault_that_survives_owner_rebuild_reenters_ownership_table() {
     let mut node = Node::new();
     node.commit(SHARD, 1, &keyed(1, &[set("a", "1")]));
     node.command(SHARD, release(1));
@@ -304,14 +304,14 @@ fn an_adopted_vault_that_outlived_the_rebuild_of_its_owner_is_in_the_table_again
 }
 
 #[test]
-fn epochs_that_the_directory_never_gave_are_refused() {
+fn unassigned_owner_epochs_are_rejected() {
     let mut node = Node::new();
     let unknown = CommandResult::WrongShard { owner_epoch: None };
     assert_eq!(node.command(OTHER, release(1)), CommandResult::UnknownVault);
     assert_eq!(node.command(OTHER, adopt(3, None)), unknown, "it never had the vault");
     assert_eq!(node.write(OTHER, 1, &write(&[set("a", "1")])), unknown);
     assert_eq!(node.command(SHARD, release(2)), wrong_shard(1));
-    assert_eq!(node.command(SHARD, adopt(2, None)), wrong_shard(1), "that is the next owner's");
+    assert_eq!(node.command(SHARD, adopt(2, None)), wrong_shard(1), "epoch 2 belongs to the next owner");
     node.command(SHARD, release(1));
     assert_eq!(node.command(SHARD, adopt(4, None)), wrong_shard(2));
     node.command(SHARD, adopt(3, None));
@@ -319,26 +319,26 @@ fn epochs_that_the_directory_never_gave_are_refused() {
 }
 
 #[test]
-fn a_replica_without_the_released_state_stops_and_changes_nothing() {
+fn adoption_without_released_state_stops_replica_without_changes() {
     let mut node = Node::new();
     node.commit(SHARD, 1, &keyed(1, &[set("a", "1")]));
     let row = node.machine.vault_row(vault());
     let tip = ReleasedTip { height: row.height, block_hash: row.block_hash };
     let entry = node.entry(OTHER, &[adopt(2, Some(tip))]);
-    let fault = node.batch(std::slice::from_ref(&entry)).expect_err("it is not released here");
+    let fault = node.batch(std::slice::from_ref(&entry)).expect_err("the vault is not released locally");
     assert!(matches!(fault, ApplyFault::Read(_)), "{fault:?}");
     node.machine.restart();
     assert_eq!(node.machine.vault_row(vault()), row);
     node.command(SHARD, release(1));
     let behind = ReleasedTip { height: tip.height - 1, ..tip };
     let other = committed_entry(OTHER, super::harness::entry(6, 0, &[adopt(2, Some(behind))]));
-    assert!(node.batch(&[other]).is_err(), "another state than the confirmed one");
+    assert!(node.batch(&[other]).is_err(), "the local state differs from the confirmed tip");
     node.machine.restart();
     assert_eq!(node.batch(&[entry]), Ok(vec![CommandResult::VaultAdopted]));
 }
 
 #[test]
-fn an_owner_that_finds_the_row_of_an_earlier_one_stops() {
+fn owner_stops_on_row_of_earlier_owner() {
     let mut node = Node::new();
     node.commit(SHARD, 1, &keyed(1, &[set("a", "1")]));
     node.command(SHARD, release(1));
@@ -359,7 +359,7 @@ fn an_owner_that_finds_the_row_of_an_earlier_one_stops() {
 }
 
 #[test]
-fn writes_before_the_release_in_its_entry_are_in_the_last_block() {
+fn release_includes_earlier_writes_of_its_entry_in_last_block() {
     let mut node = Node::new();
     let put = |key| command(vault(), &write(&[set(key, "1")]));
     let entry = node.entry(SHARD, &[put("a"), release(1), put("b")]);

@@ -1,4 +1,4 @@
-//! One shard's state machine on rows in memory, and the naive definitions it is compared with.
+//! Test harness: one shard's state machine on in-memory rows, and naive reference implementations.
 
 use std::collections::BTreeMap;
 
@@ -109,7 +109,7 @@ impl Machine {
         let results = self.commands(&commands).into_iter();
         let write = |result| match result {
             CommandResult::Write(result) => result,
-            other => panic!("not an answer to a write: {other:?}"),
+            other => panic!("not a write result: {other:?}"),
         };
         results.map(write).collect()
     }
@@ -124,7 +124,7 @@ impl Machine {
         committed(self.write(&write(operations)))
     }
 
-    /// Drops everything that is not in rows.
+    /// Simulates a restart by dropping all in-memory state.
     pub(crate) fn restart(&mut self) {
         self.applier = Applier::new(self.config);
     }

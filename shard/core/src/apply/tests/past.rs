@@ -1,4 +1,4 @@
-//! Earlier heights, proved from stored pages and rows, compared with the state when each was the tip.
+//! Historical proofs, built from stored pages and rows, must match the state that each height had as the tip.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -203,7 +203,7 @@ impl VaultHistory {
         header
     }
 
-    /// Checks every height from the floor up, and that the one below it is refused.
+    /// Checks every height from the floor up, and that the height below the floor is rejected.
     fn check_all(&mut self) {
         let floor = self.floor();
         for height in floor..=self.tip() {
@@ -367,7 +367,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
-    fn every_height_is_proved_as_it_was(
+    fn historical_proofs_match_state_at_every_height(
         seed in any::<u64>(),
         flush_blocks in 1..6u64,
         cache_bytes in prop_oneof![Just(0usize), Just(4096), Just(1 << 20)],
@@ -389,7 +389,7 @@ proptest! {
     }
 
     #[test]
-    fn history_is_kept_from_the_floor_on_and_no_further(
+    fn pruning_keeps_exactly_the_history_above_the_floor(
         seed in any::<u64>(),
         flush_blocks in 1..4u64,
         history in 0..12u64,
@@ -412,7 +412,7 @@ proptest! {
     }
 
     #[test]
-    fn a_vault_forgets_what_it_or_its_node_does_not_keep(
+    fn pruning_uses_smaller_of_vault_and_node_retention(
         seed in any::<u64>(),
         flush_blocks in 1..4u64,
         kept in 1..12u64,
@@ -447,7 +447,7 @@ proptest! {
 }
 
 #[test]
-fn trees_of_many_pages_are_proved_at_every_height() {
+fn historical_proofs_cover_multi_page_trees() {
     let mut lived = VaultHistory::new(config(3, 1 << 20, Some(8)), 5);
     for block in 0..14u64 {
         let operations: Vec<_> = (0..if block == 0 { 3000 } else { 60 })
@@ -471,7 +471,7 @@ fn trees_of_many_pages_are_proved_at_every_height() {
 }
 
 #[test]
-fn the_way_with_fewer_keys_is_taken_and_its_length_is_limited() {
+fn past_tree_uses_cheaper_anchor_and_limits_changed_keys() {
     // Anchors at 10 and 20; the tip is at 25.
     let mut lived = VaultHistory::new(config(10, 1 << 20, None), 3);
     for height in 1..=25u64 {
@@ -484,7 +484,7 @@ fn the_way_with_fewer_keys_is_taken_and_its_length_is_limited() {
     assert_eq!(check_tree_rows(&lived.machine), [10, 20]);
     let rows = &lived.machine.rows;
     let open = |height, keys_max| PastTree::open(rows, vault(), height, keys_max).map(|_| ());
-    assert_eq!(open(10, 0), Ok(()), "an anchor is no way at all");
+    assert_eq!(open(10, 0), Ok(()), "an anchor needs no replay");
     assert_eq!(open(11, 1), Ok(()));
     let limited = |height, keys_max| Err(QueryError::TooManyChanges { height, keys_max });
     assert_eq!(open(12, 7), limited(12, 7));
@@ -497,7 +497,7 @@ fn the_way_with_fewer_keys_is_taken_and_its_length_is_limited() {
 }
 
 #[test]
-fn a_tree_serves_other_views_and_never_below_the_floor() {
+fn past_tree_serves_other_views_but_not_below_floor() {
     let mut lived = VaultHistory::new(config(4, 1 << 20, Some(2)), 9);
     lived.blocks(7);
     let earlier = lived.machine.rows.clone();
@@ -523,7 +523,7 @@ fn a_tree_serves_other_views_and_never_below_the_floor() {
 }
 
 #[test]
-fn a_page_that_a_view_lacks_makes_the_tree_open_anew() {
+fn past_tree_reopens_when_view_lacks_a_page() {
     let mut lived = VaultHistory::new(config(4, 1 << 20, None), 1);
     let mut other = Machine::with(config(3, 1 << 20, None));
     let mut earlier = None;
@@ -555,7 +555,7 @@ fn a_page_that_a_view_lacks_makes_the_tree_open_anew() {
 }
 
 #[test]
-fn a_tree_serves_the_pages_of_another_replica() {
+fn past_tree_works_with_pages_of_another_replica() {
     let mut here = VaultHistory::new(config(2, 1 << 20, None), 11);
     let mut there = VaultHistory::new(config(3, 1 << 20, None), 11);
     here.blocks(13);
@@ -569,7 +569,7 @@ fn a_tree_serves_the_pages_of_another_replica() {
 }
 
 #[test]
-fn damaged_history_is_corrupt_and_never_a_proof() {
+fn corrupt_history_returns_error_instead_of_proof() {
     let mut lived = VaultHistory::new(config(100, 1 << 20, None), 2);
     lived.blocks(4);
     let changed = |key: &[u8]| split_history_key(key).unwrap().1 == 4;
@@ -605,7 +605,7 @@ fn retention_set_late_catches_up_in_bounded_steps() {
 }
 
 #[test]
-fn past_trees_stay_within_their_budget_and_those_used_last_stay() {
+fn past_tree_cache_evicts_least_recently_used() {
     let mut lived = VaultHistory::new(config(4, 1 << 20, None), 31);
     lived.blocks(12);
     let bytes: usize = (4..=12).map(|height| lived.open(height).memory_bytes()).sum();
@@ -621,7 +621,7 @@ fn past_trees_stay_within_their_budget_and_those_used_last_stay() {
     assert!(!kept.is_empty() && kept.len() < 7, "{kept:?}");
     assert!(
         kept.iter().copied().eq(12 - kept.len() as u64..=11),
-        "the rest was unused for longest"
+        "the least recently used trees were evicted"
     );
     let mut tree = trees.take(vault(), 4).expect("it was used again and again");
     lived.check_height(4, &mut tree);
@@ -637,7 +637,7 @@ fn past_trees_stay_within_their_budget_and_those_used_last_stay() {
 }
 
 #[test]
-fn a_list_of_the_tip_is_proved_with_its_values() {
+fn tip_list_proof_includes_values() {
     let mut lived = VaultHistory::new(config(4, 0, None), 41);
     lived.blocks(7);
     for prefix in [StateKey::entity_prefix(""), StateKey::all_by_resource(), b"\x01none".to_vec()] {

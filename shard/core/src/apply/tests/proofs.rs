@@ -49,7 +49,7 @@ fn proof_of_the_tip_reads_its_header_once_per_block() {
 }
 
 #[test]
-fn the_tip_is_proved_at_every_height_with_and_without_restarts() {
+fn tip_proof_verifies_at_every_height_across_restarts() {
     let config = ApplyConfig { tree_flush_blocks: 5, ..ApplyConfig::default() };
     let mut machine = Machine::with(config);
     let keys: Vec<StateKey> = (0..40)
@@ -77,7 +77,7 @@ fn the_tip_is_proved_at_every_height_with_and_without_restarts() {
 }
 
 #[test]
-fn what_cannot_be_proved_is_reported() {
+fn tip_proof_fails_for_unknown_vault_or_future_size() {
     let mut machine = Machine::new();
     let unknown = machine.applier.prove(VaultRef::new(9, 9), &[], None, &machine.rows);
     assert_eq!(unknown, Err(QueryError::UnknownVault));
@@ -86,7 +86,7 @@ fn what_cannot_be_proved_is_reported() {
 }
 
 #[test]
-fn many_vaults_fit_a_small_budget_and_are_read_back() {
+fn vault_cache_stays_within_budget_and_reloads_evicted_vaults() {
     let config = ApplyConfig { tree_cache_bytes: 16 * 1024, ..ApplyConfig::default() };
     let mut machine = Machine::with(config);
     let vaults: Vec<VaultRef> = (2..60).map(|number| VaultRef::new(2, number)).collect();

@@ -1,4 +1,4 @@
-//! Random logs: however they are batched, and wherever the process crashes, the rows are the same.
+//! Property test: random logs produce the same rows regardless of batching and crashes.
 
 use ledger_types::{Condition, Operation, TxId, VaultRef};
 use proptest::prelude::*;
@@ -179,7 +179,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn folding_and_crashes_change_nothing(
+    fn apply_is_independent_of_batching_and_crashes(
         log in log(),
         batch_sizes in prop::collection::vec(1..6usize, 1..8),
         fates in prop::collection::vec((1..5usize, fate()), 1..8),

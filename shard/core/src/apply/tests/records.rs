@@ -1,4 +1,4 @@
-//! What a block writes for a key: one record, one history row.
+//! A block writes one record and one history row per changed key.
 
 use ledger_proof::Record;
 use ledger_types::{Digest, StateKey};
@@ -8,7 +8,7 @@ use crate::rows::split_history_key;
 use crate::view::Family;
 
 #[test]
-fn a_key_changed_many_times_in_a_block_gets_one_record() {
+fn key_changed_repeatedly_in_one_block_gets_one_record() {
     let mut machine = Machine::new();
     machine.writes(&[
         write(&[set("a", "1"), set("b", "1")]),
@@ -35,7 +35,7 @@ fn a_key_changed_many_times_in_a_block_gets_one_record() {
 }
 
 #[test]
-fn deleting_and_creating_again_in_one_block_begins_a_life_and_keeps_the_link() {
+fn key_recreated_in_one_block_resets_created_height_and_keeps_link() {
     let mut machine = Machine::new();
     machine.commit(&[set("a", "1"), relate("r", "l", "s")]);
     let old = machine.record("a");
@@ -51,7 +51,7 @@ fn deleting_and_creating_again_in_one_block_begins_a_life_and_keeps_the_link() {
 }
 
 #[test]
-fn a_key_that_comes_and_goes_inside_a_block_leaves_nothing() {
+fn key_created_and_deleted_in_one_block_leaves_no_rows() {
     let mut machine = Machine::new();
     let committed = machine.commit(&[set("a", "1"), delete("a")]);
     assert_eq!(committed.height, 1);

@@ -1,5 +1,5 @@
-//! An auditor's replay against the state machine: its blocks replay without a finding, and each manipulation is found,
-//! with the expected kind.
+//! Audit replay against the state machine: honest blocks replay without findings, and each kind of tampering produces
+//! the expected finding.
 
 use ledger_proof::transaction::AppliedOperation;
 use ledger_proof::{BlockHeader, Finding, Frontier, Replay, Transaction, hash};
@@ -68,10 +68,10 @@ fn eventful() -> Machine {
 }
 
 #[test]
-fn what_the_state_machine_makes_replays_without_a_finding() {
+fn replay_of_honest_chain_has_no_findings() {
     let machine = eventful();
     let chain = chain(&machine, vault());
-    assert_eq!(relinked(chain.clone()), chain, "the forger's tool changes nothing by itself");
+    assert_eq!(relinked(chain.clone()), chain, "relinking an honest chain changes nothing");
     let (findings, mut replay) = replayed(vault(), &chain);
     assert_eq!(findings, []);
     let row = machine.vault_row(vault());
@@ -83,7 +83,7 @@ fn what_the_state_machine_makes_replays_without_a_finding() {
 }
 
 #[test]
-fn the_directory_replays_without_a_finding() {
+fn replay_of_system_vault_has_no_findings() {
     let [together, separate] = super::directory::directories();
     for (rows, tip) in [(together, 1), (separate, 5)] {
         let mut replay = Replay::new(VaultRef::SYSTEM);
@@ -141,7 +141,7 @@ fn operation(transaction: &mut Transaction, place: usize) -> (&mut Operation, &m
 }
 
 #[test]
-fn forged_transactions_are_found() {
+fn replay_detects_forged_transactions() {
     let other = |chain: &mut Vec<RawBlock>, at, by: fn(&mut Transaction)| change(chain, at, by);
     let outcome = found(|chain| other(chain, (1, 1), |it| *operation(it, 1).1 = Outcome::Created));
     assert_eq!(outcome, (1, Some(1), Some(1), "outcome"));
@@ -190,7 +190,7 @@ fn forged_transactions_are_found() {
 }
 
 #[test]
-fn omitted_and_moved_transactions_are_found() {
+fn replay_detects_omitted_and_moved_transactions() {
     assert_eq!(
         found(|chain| drop(chain[1].transactions.remove(0))),
         (1, Some(0), None, "sequence")
@@ -216,7 +216,7 @@ fn omitted_and_moved_transactions_are_found() {
 }
 
 #[test]
-fn forged_headers_are_found_though_the_chain_is_whole() {
+fn replay_detects_forged_headers_in_relinked_chain() {
     let header = |height: usize, by: fn(&mut BlockHeader)| {
         let (height, _, _, kind) = found(|chain| by(&mut chain[height].header));
         (height, kind)
@@ -234,7 +234,7 @@ fn forged_headers_are_found_though_the_chain_is_whole() {
 }
 
 #[test]
-fn a_forged_state_is_found_once_and_judged_again_when_it_agrees() {
+fn replay_reports_each_state_divergence_once() {
     let machine = eventful();
     let mut chain = chain(&machine, vault());
     chain[2].header.state_root = Digest([1; 32]);
@@ -246,7 +246,7 @@ fn a_forged_state_is_found_once_and_judged_again_when_it_agrees() {
 }
 
 #[test]
-fn a_recovery_is_reported_and_replayed() {
+fn replay_reports_and_applies_recovery() {
     let machine = eventful();
     let mut chain = chain(&machine, vault());
     let last = chain.last().unwrap().clone();
@@ -278,7 +278,7 @@ fn a_recovery_is_reported_and_replayed() {
     });
     let (findings, _) = replayed(vault(), &relinked(chain));
     let kinds: Vec<_> = findings.iter().map(|one| one.kind.name()).collect();
-    assert_eq!(kinds, ["recovery"], "it names another block than the one before");
+    assert_eq!(kinds, ["recovery"], "the recovery does not refer to the previous block");
 }
 
 /// The finding for each byte of a header; none for bytes that only the next block and the log can verify.
@@ -302,7 +302,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn random_chains_replay_and_every_byte_of_a_header_counts(
+    fn replay_detects_any_changed_header_byte(
         log in log(),
         at in any::<prop::sample::Index>(),
         offset in 0..200usize,
@@ -343,7 +343,7 @@ proptest! {
     }
 
     #[test]
-    fn every_other_outcome_is_found(
+    fn replay_detects_any_changed_outcome(
         log in log(),
         at in any::<prop::sample::Index>(),
         code in 1..7u8,

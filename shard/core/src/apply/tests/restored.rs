@@ -1,4 +1,4 @@
-//! A vault that is restored from its blocks has the same rows and goes on; a wrong block never opens it.
+//! Restoring a vault from its blocks reproduces its rows. An invalid block never makes the vault writable.
 
 use ledger_proof::transaction::AppliedOperation;
 use ledger_proof::transaction::{tx_leaf, tx_root};
@@ -56,7 +56,7 @@ fn finish(last: &SavedBlock) -> Vec<u8> {
 fn restored(machine: &mut Machine, command: Vec<u8>) -> Result<RestoreProgress, RestoreRefusal> {
     match machine.commands(&[command]).remove(0) {
         CommandResult::Restored(result) => result,
-        other => panic!("not an answer to a restore: {other:?}"),
+        other => panic!("not a restore result: {other:?}"),
     }
 }
 
@@ -64,7 +64,7 @@ fn reached(blocks: usize, is_finished: bool) -> Result<RestoreProgress, RestoreR
     Ok(RestoreProgress { blocks: blocks as u64, is_finished })
 }
 
-/// A shard of another cluster: without vaults, at another place of its log and at a later time.
+/// Returns an empty shard of another cluster, with a different log position and a later time.
 fn elsewhere(config: ApplyConfig) -> Machine {
     let mut machine = Machine::empty(config);
     machine.time_ns += 1_000_000 * SECOND;
@@ -77,7 +77,7 @@ fn content(machine: &Machine) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
     let mut all = Vec::new();
     for family in [Family::Latest, Family::History, Family::Blocks, Family::Sessions] {
         let rows = machine.rows.family(family).filter(|(key, _)| key.starts_with(&prefix));
-        // Idempotency keys begin anew.
+        // Idempotency keys are not restored.
         let rows = rows.filter(|(key, value)| {
             family != Family::Sessions
                 || matches!(decode_sessions_row(key, value), Ok(SessionsRow::Client(_)))
@@ -103,7 +103,7 @@ fn original() -> Machine {
 }
 
 #[test]
-fn a_restored_vault_goes_on_where_its_snapshot_ends() {
+fn restored_vault_continues_from_end_of_snapshot() {
     let original = original();
     let blocks = saved(&original);
     let mut machine = elsewhere(ApplyConfig::default());
@@ -122,8 +122,8 @@ fn a_restored_vault_goes_on_where_its_snapshot_ends() {
     assert_eq!(restored(&mut machine, restore(&blocks[1..])), reached(size, true), "too late");
     let row = machine.vault_row(vault());
     assert_eq!((row.status, row.log_epoch, row.owner), (VaultStatus::Active, LOG_EPOCH, SHARD));
-    assert_eq!(machine.record("b"), original.record("b"), "versions go on");
-    // The client of the snapshot's keyed writes goes on counting.
+    assert_eq!(machine.record("b"), original.record("b"), "versions are preserved");
+    // The sequence counter of the snapshot's client continues.
     let next = committed(machine.write(&keyed(1, &[set("a", "4")])));
     assert_eq!((next.sequence, next.height, next.repeated), (4, size as u64, false));
     machine.check(vault());
@@ -145,7 +145,7 @@ fn a_restored_vault_goes_on_where_its_snapshot_ends() {
 }
 
 #[test]
-fn a_wrong_block_does_not_open_the_vault() {
+fn restore_with_wrong_block_keeps_vault_unavailable() {
     let blocks = saved(&original());
     let other = |height| Err(RestoreRefusal::OtherChain { height });
     let mut machine = elsewhere(ApplyConfig::default());
@@ -323,7 +323,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn random_vaults_are_restored_row_by_row(
+    fn restore_reproduces_rows_of_random_vaults(
         log in log(),
         sizes in prop::collection::vec(1..6usize, 1..6),
         flush_blocks in 1..8u64,

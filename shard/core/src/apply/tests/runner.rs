@@ -1,4 +1,4 @@
-//! Vaults in parallel: the same results, blocks and rows regardless of thread and order.
+//! Parallel apply produces the same results, blocks and rows regardless of threads and job order.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -28,7 +28,7 @@ struct ThreadRunner {
 impl JobRunner for ThreadRunner {
     #[expect(
         clippy::disallowed_methods,
-        reason = "what crates that may start threads do with jobs"
+        reason = "mirrors the threaded job runner of other crates"
     )]
     fn run(&self, count: usize, job: &(dyn Fn(usize) + Sync)) {
         self.runs.fetch_add(1, Ordering::Relaxed);
@@ -78,7 +78,7 @@ fn outputs(runner: &dyn JobRunner, rounds: usize) -> (Vec<ApplyOutput>, Machine)
 }
 
 #[test]
-fn lanes_change_nothing_about_what_comes_of_a_round() {
+fn parallel_apply_matches_serial_apply() {
     for rounds in [1, 4, 41] {
         let (expected, machine) = outputs(&SerialRunner, rounds);
         for vault in 1..=VAULTS {
@@ -86,11 +86,11 @@ fn lanes_change_nothing_about_what_comes_of_a_round() {
         }
         let replies = expected.iter().flat_map(|output| &output.replies);
         let order: Vec<_> = replies.map(|reply| (reply.index, reply.position)).collect();
-        assert!(order.is_sorted() && order.len() == 7 + 40 * 9, "answers are in the log's order");
+        assert!(order.is_sorted() && order.len() == 7 + 40 * 9, "results are in log order");
         let threads = ThreadRunner::default();
         assert_eq!(outputs(&ReverseRunner, rounds).0, expected);
         assert_eq!(outputs(&threads, rounds).0, expected);
         let shared = threads.runs.load(Ordering::Relaxed);
-        assert_eq!(shared > 0, rounds < 41, "large rounds are shared, and small ones are not");
+        assert_eq!(shared > 0, rounds < 41, "only large batches run in parallel");
     }
 }

@@ -9,14 +9,14 @@ use crate::rows::SequenceContract;
 use crate::view::Family;
 
 #[test]
-fn a_retry_gets_the_first_answer_and_another_payload_a_conflict() {
+fn retry_returns_original_result_and_changed_payload_conflicts() {
     let mut machine = Machine::new();
     let first = keyed(1, &[set("a", "1"), delete("missing")]);
     let answer = committed(machine.write(&first));
     assert_eq!((answer.sequence, answer.repeated), (1, false));
     machine.commit(&[set("a", "9")]);
     for _ in 0..2 {
-        // The retry has an id of its own; the result names the first one.
+        // The retry has its own transaction ID; the result carries the original one.
         let retry = WriteCommand { tx_id: TxId([99; 16]), ..first.clone() };
         let again = committed(machine.write(&retry));
         assert_eq!(again, CommittedWrite { repeated: true, ..answer.clone() });
@@ -32,7 +32,7 @@ fn a_retry_gets_the_first_answer_and_another_payload_a_conflict() {
 }
 
 #[test]
-fn a_repeat_inside_one_entry_or_round_is_found() {
+fn retry_within_one_entry_or_batch_is_deduplicated() {
     let mut machine = Machine::new();
     let write = keyed(1, &[set("a", "1"), delete("missing")]);
     let results = machine.writes(&[write.clone(), write.clone(), keyed(1, &[set("a", "2")])]);
@@ -55,7 +55,7 @@ fn a_repeat_inside_one_entry_or_round_is_found() {
 }
 
 #[test]
-fn a_failed_condition_is_not_remembered() {
+fn failed_condition_does_not_record_idempotency_key() {
     let mut machine = Machine::new();
     let conditional = keyed(1, &[set_if("a", "2", Condition::MustExist)]);
     assert!(matches!(machine.write(&conditional), WriteResult::ConditionFailed(_)));
@@ -87,7 +87,7 @@ fn sequences_count_strictly_by_one() {
 }
 
 #[test]
-fn a_client_keeps_to_its_contract_and_has_one_counter() {
+fn client_has_one_counter_and_cannot_mix_dedup_modes() {
     let mut machine = Machine::new();
     let operations = [set("a", "1")];
     for (key, sequence) in [(1, 1), (2, 2)] {
@@ -114,7 +114,7 @@ fn pass(machine: &mut Machine, seconds: u64) {
 }
 
 #[test]
-fn keys_are_forgotten_by_the_time_of_blocks_and_the_counter_stays() {
+fn idempotency_keys_expire_by_block_time_but_counter_remains() {
     let config = ApplyConfig { session_retention_ns: 60 * SECOND, ..ApplyConfig::default() };
     let mut machine = Machine::with(config);
     let write = keyed(1, &[set("a", "1")]);
@@ -142,7 +142,7 @@ fn keys_are_forgotten_by_the_time_of_blocks_and_the_counter_stays() {
 }
 
 #[test]
-fn a_full_vault_forgets_the_oldest_keys_first() {
+fn idempotency_keys_are_evicted_oldest_first_at_limit() {
     let config = ApplyConfig { session_rows_max: 3, ..ApplyConfig::default() };
     let mut machine = Machine::with(config);
     for key in 1..=5 {

@@ -1,4 +1,4 @@
-//! The effect of one wrong clock on a vault: none, once the majority's time is used again.
+//! A single skewed clock has no lasting effect on a vault once the cluster time is used again.
 
 use ledger_types::{Outcome, ReplicaId};
 
@@ -33,7 +33,7 @@ fn seen(machine: &Machine, keys: &[&str], clock_ns: u64) -> Vec<bool> {
 }
 
 #[test]
-fn no_jump_of_a_clock_lets_a_retry_commit_twice() {
+fn clock_jump_does_not_let_retry_commit_twice() {
     for (jumps, writes, ahead) in [(1, 1, 2 * HOUR), (1, 500, 2 * HOUR), (50, 3, YEAR)] {
         let mut machine = Machine::new();
         let transfer = keyed(1, &[set("balance", "after-transfer-1")]);
@@ -56,7 +56,7 @@ fn no_jump_of_a_clock_lets_a_retry_commit_twice() {
 }
 
 #[test]
-fn a_time_that_ran_ahead_is_brought_back_and_hides_nothing() {
+fn block_time_recovers_from_forward_jump_without_expiring_entities() {
     let mut machine = Machine::new();
     let tomorrow = START_S + 86_400;
     machine.commit(&[set_until("before", "1", tomorrow)]);
@@ -76,7 +76,7 @@ fn a_time_that_ran_ahead_is_brought_back_and_hides_nothing() {
 }
 
 #[test]
-fn time_stands_still_for_small_differences_and_for_a_clock_that_nobody_confirms() {
+fn block_time_does_not_regress_for_small_or_unconfirmed_skew() {
     let time_after = |back: u64, change: fn(&mut LogEntry)| {
         let mut machine = Machine::new();
         machine.time_ns += HOUR;
@@ -97,7 +97,7 @@ fn time_stands_still_for_small_differences_and_for_a_clock_that_nobody_confirms(
 }
 
 #[test]
-fn a_guessed_time_moves_no_block_and_shortens_no_retention() {
+fn estimated_time_does_not_advance_blocks_or_shorten_retention() {
     let guessed = |entry: &mut LogEntry| {
         let empty = EntryBuilder::new(ReplicaId(1), 0).under(FEATURE_LEVEL, false).guessed(true);
         entry.data[1..3].copy_from_slice(&empty.finish()[1..3]);
@@ -110,7 +110,7 @@ fn a_guessed_time_moves_no_block_and_shortens_no_retention() {
     assert_eq!(machine.header(vault(), 2).timestamp_ns, before);
     assert_eq!(seen(&machine, &["a", "b"], honest), [true, true]);
     assert_eq!(machine.replay(vault()).0, []);
-    // The vault rested for a day before it is deleted.
+    // The vault is idle for a day before it is deleted.
     machine.time_ns = honest + 24 * HOUR;
     let seal = command_at(vault(), EPOCH, CommandKind::SealVault, &SealVault.encode());
     let mut entry = machine.entry(&[seal]);
@@ -120,7 +120,7 @@ fn a_guessed_time_moves_no_block_and_shortens_no_retention() {
 }
 
 #[test]
-fn entries_of_the_first_level_are_applied_as_ever() {
+fn feature_level_one_entries_keep_their_original_semantics() {
     let config = ApplyConfig { session_retention_ns: 10 * SECOND, ..ApplyConfig::default() };
     let mut machine = Machine::with(config);
     let first = keyed(1, &[set_until("a", "1", START_S + 5)]);
@@ -144,7 +144,7 @@ fn entries_of_the_first_level_are_applied_as_ever() {
 }
 
 #[test]
-fn the_age_of_keys_is_taken_over_from_blocks_that_kept_none() {
+fn idempotency_key_age_is_derived_for_blocks_without_stored_age() {
     let config = ApplyConfig { session_retention_ns: 60 * SECOND, ..ApplyConfig::default() };
     let mut machine = Machine::with(config);
     commit_as(&mut machine, command(vault(), &keyed(1, &[set("a", "1")])), of_first_level);

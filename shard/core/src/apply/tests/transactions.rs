@@ -10,7 +10,7 @@ use crate::query::block;
 use crate::view::Family;
 
 #[test]
-fn genesis_holds_the_descriptor_and_nothing_else() {
+fn genesis_contains_only_the_descriptor() {
     let machine = Machine::new();
     let header = machine.header(vault(), 0);
     assert_eq!((header.previous_hash, header.tx_count), (Digest::ZERO, 0));
@@ -25,7 +25,7 @@ fn genesis_holds_the_descriptor_and_nothing_else() {
 }
 
 #[test]
-fn creating_what_exists_and_deleting_what_is_missing_are_outcomes() {
+fn redundant_create_and_delete_succeed_with_outcomes() {
     let mut machine = Machine::new();
     let first = machine.commit(&[
         set("a", "1"),
@@ -55,7 +55,7 @@ fn creating_what_exists_and_deleting_what_is_missing_are_outcomes() {
 }
 
 #[test]
-fn a_no_op_transaction_commits_and_leaves_the_state_root() {
+fn no_op_transaction_commits_without_changing_state_root() {
     let mut machine = Machine::new();
     machine.commit(&[relate("doc:1", "viewer", "user:a")]);
     let before = machine.header(vault(), 1);
@@ -95,7 +95,7 @@ fn conditions_see_earlier_operations_of_the_transaction_and_of_the_block() {
 }
 
 #[test]
-fn a_failed_condition_undoes_the_whole_transaction_and_nothing_else() {
+fn failed_condition_rolls_back_only_its_transaction() {
     let mut machine = Machine::new();
     machine.commit(&[set("kept", "1"), relate("r", "l", "s")]);
     let before = machine.rows.clone();
@@ -111,7 +111,7 @@ fn a_failed_condition_undoes_the_whole_transaction_and_nothing_else() {
         panic!("the condition does not hold");
     };
     assert_eq!((failure.operation, failure.failed), (5, FailedCondition::VersionMismatch));
-    assert_eq!(failure.current_version, Some(2), "it tells what the transaction itself had set");
+    assert_eq!(failure.current_version, Some(2), "reports the version that the transaction itself set");
     for family in [Family::Latest, Family::History] {
         assert!(machine.rows.family(family).eq(before.family(family)));
     }
@@ -125,7 +125,7 @@ fn a_failed_condition_undoes_the_whole_transaction_and_nothing_else() {
 }
 
 #[test]
-fn each_condition_names_what_did_not_hold() {
+fn failed_condition_reports_its_kind() {
     let mut machine = Machine::new();
     machine.commit(&[set("a", "1"), set("long", &"x".repeat(2000))]);
     let cases = [
@@ -147,7 +147,7 @@ fn each_condition_names_what_did_not_hold() {
 }
 
 #[test]
-fn an_expired_entity_counts_as_absent_while_its_row_is_still_there() {
+fn expired_entity_is_absent_before_its_row_is_removed() {
     let mut machine = Machine::new();
     let until = START_S + 10;
     machine.commit(&[set_until("a", "1", until), set_until("b", "1", until)]);
@@ -176,7 +176,7 @@ fn an_expired_entity_counts_as_absent_while_its_row_is_still_there() {
 }
 
 #[test]
-fn expire_removes_only_the_row_that_was_seen_and_is_due() {
+fn expire_removes_only_matching_expired_row() {
     let mut machine = Machine::new();
     let until = START_S + 10;
     machine.commit(&[set_until("a", "1", until), set("never", "1")]);
@@ -194,7 +194,7 @@ fn expire_removes_only_the_row_that_was_seen_and_is_due() {
 }
 
 #[test]
-fn block_time_stands_still_for_a_slower_clock_and_decides_expiry() {
+fn block_time_ignores_slower_clock_and_decides_expiry() {
     let mut machine = Machine::new();
     machine.time_ns = (START_S + 50) * SECOND + 5;
     machine.commit(&[set_until("a", "1", START_S + 40)]);

@@ -1,6 +1,6 @@
-//! Commands about who may do what.
+//! Authorization commands: grant and revoke roles, and enable or disable authorization.
 //!
-//! Owns their encoding, effect and tests. Must never leave a closed cluster without somebody who can administer it.
+//! While authorization is enabled, the cluster always keeps at least one permanent administrator.
 
 use ledger_proof::encoding::{DecodeError, Field as _, Reader, Writer};
 use ledger_proof::system_entity::{
@@ -13,10 +13,10 @@ use super::metadata_command::{Answer, InvalidCommand, MetadataCommand};
 use super::result::{SystemFault, SystemRefusal, SystemResult, refuse_if};
 use crate::entry::ELASTIC_LEVEL;
 
-/// Most grants of a cluster: every node has all of them in memory.
+/// Maximum number of grants in a cluster. Every node keeps all of them in memory.
 pub const GRANTS_MAX: u64 = 10_000;
 
-/// Gives an identity a role in a scope, in place of the one that it had there.
+/// Grants an identity a role in a scope, replacing its previous role in that scope.
 ///
 /// Fields: those of the [`GrantEntity`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,14 +55,14 @@ impl MetadataCommand for SetGrant {
     }
 }
 
-/// The result of a changed grant, unless it would lock everybody out.
+/// Returns the result of a grant change, or rejects it if no administrator would remain.
 fn unless_locked_out(draft: &Draft<'_>) -> Answer {
     let is_closed = draft.get::<ClosedEntity>(CLOSED_KEY)?.is_some();
     refuse_if(is_closed && !has_admin(draft)?, SystemRefusal::NoAdmin)?;
     Ok(SystemResult::GrantsChanged)
 }
 
-/// True if somebody may administer the whole cluster, for as long as nobody changes that.
+/// True if some identity has a non-expiring grant to administer the whole cluster.
 fn has_admin(draft: &Draft<'_>) -> Result<bool, SystemFault> {
     let grants = draft.list::<GrantEntity>(GRANT_PREFIX)?;
     Ok(grants.iter().any(|grant| {
@@ -72,14 +72,14 @@ fn has_admin(draft: &Draft<'_>) -> Result<bool, SystemFault> {
     }))
 }
 
-/// Takes away the role that an identity has in a scope.
+/// Revokes the role that an identity has in a scope.
 ///
 /// Fields: `identity (u16 len) ‖ scope`, as in a grant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RemoveGrant {
-    /// Who has the role.
+    /// The identity that has the role.
     pub identity: String,
-    /// What it is for.
+    /// The scope of the role.
     pub scope: AccessScope,
 }
 
@@ -108,12 +108,12 @@ impl MetadataCommand for RemoveGrant {
     }
 }
 
-/// Lets only grants count, or everybody do everything.
+/// Enables or disables authorization.
 ///
 /// Fields: `is_closed u8`, 0 or 1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SetAccessMode {
-    /// Only grants count from now on.
+    /// True enables authorization. False allows every request.
     pub is_closed: bool,
 }
 
@@ -148,8 +148,8 @@ mod tests {
     use super::super::script::run;
 
     #[test]
-    fn an_identity_has_one_role_in_each_scope() {
-        run("grant reader plaintext                => refused: the cluster is not founded yet
+    fn grant_replaces_role_in_same_scope() {
+        run("grant reader plaintext                => refused: the cluster is not bootstrapped yet
              found a                               => founded
              grant reader cert:engine on=3/7       => granted
              grant writer cert:engine on=3/7       => granted
@@ -162,18 +162,18 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_cluster_always_has_an_admin() {
+    fn authorization_requires_a_permanent_admin() {
         run("found a                               => founded
-             close                                 => refused: nobody could administer the closed cluster
+             close                                 => refused: authorization requires at least one permanent cluster-wide admin grant
              grant admin cert:ann on=3             => granted
-             close                                 => refused: nobody could administer the closed cluster
+             close                                 => refused: authorization requires at least one permanent cluster-wide admin grant
              grant admin cert:ann until=9999999999 => granted
-             close                                 => refused: nobody could administer the closed cluster
+             close                                 => refused: authorization requires at least one permanent cluster-wide admin grant
              grant admin cert:ann                  => granted
              close                                 => closed
              close                                 => closed, nothing changed
-             grant none cert:ann                   => refused: nobody could administer the closed cluster
-             grant operator cert:ann               => refused: nobody could administer the closed cluster
+             grant none cert:ann                   => refused: authorization requires at least one permanent cluster-wide admin grant
+             grant operator cert:ann               => refused: authorization requires at least one permanent cluster-wide admin grant
              grant admin cert:bob                  => granted
              grant none cert:ann                   => granted
              open                                  => open

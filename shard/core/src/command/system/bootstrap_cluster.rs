@@ -1,7 +1,7 @@
-//! `BootstrapCluster`: the first block of `_system`. It records the cluster, its founding nodes, `_system` itself, the
-//! counters that all later commands use, and the first trust bundle.
+//! `BootstrapCluster`: the first block of `_system`. It records the cluster, its initial members, the `_system` shard,
+//! the counters that later commands use, and the first trust bundle.
 //!
-//! Owns the command's encoding, effect and tests. Must never succeed twice.
+//! The command succeeds at most once.
 //!
 //! Fields: `cluster id 16 ‖ founded_at_ns u64 ‖ feature level u32 ‖ replication factor u8 ‖ data shards u32 ‖ domain
 //! (u16 len) ‖ founder count u8 ‖ founders` with the fields of `RegisterNode`, strictly ascending by name; then, unless
@@ -29,18 +29,18 @@ use super::result::{SystemRefusal, SystemResult};
 use super::shards::check_replication_factor;
 use super::trust_bundles::{BUNDLE_LIFE_SECONDS, NS_PER_SECOND};
 
-/// Most founding nodes of a cluster: they are the first voters of `_system`.
+/// Maximum number of initial members, which are the first voters of `_system`.
 pub const FOUNDERS_MAX: usize = 7;
 /// Maximum age of a cosignature under the first trust bundle, in seconds.
 const BUNDLE_MAX_AGE_SECONDS: u64 = 60;
 /// How far a cosignature may be ahead of a client's clock under the first trust bundle, in seconds.
 const BUNDLE_SKEW_SECONDS: u64 = 10;
-/// Tag of a fixed threshold; a majority is not encoded, as before there was a choice.
+/// Tag of a fixed threshold. A majority is not encoded, for compatibility with the original format.
 const THRESHOLD_FIXED: u8 = 2;
-/// Minimum encoded length of a founding node.
+/// Minimum encoded length of an initial member.
 const FOUNDER_LEN_MIN: usize = 2 + 16 + 32 + 2 + 2;
 
-/// A founding node of the cluster.
+/// An initial member of the cluster.
 pub type Founder = RegisterNode;
 
 /// Creates a cluster.
@@ -50,18 +50,18 @@ pub struct BootstrapCluster {
     pub cluster: ClusterId,
     /// The creation time, Unix nanoseconds.
     pub founded_at_ns: u64,
-    /// The feature level that every founding node's build supports.
+    /// The feature level that all initial members support.
     pub feature_level: u32,
-    /// The setting: replicas per shard, as long as there are enough nodes.
+    /// Replicas per shard, provided that there are enough nodes.
     pub replication_factor: u8,
-    /// The setting: data shards to create at bootstrap.
+    /// Number of data shards to create at bootstrap.
     pub data_shards: u32,
     /// How many voters must cosign a checkpoint. A fixed number is at least 1 and at most the number of voters of
     /// `_system` and of a shard; otherwise no checkpoint could ever be valid.
     pub threshold: Threshold,
     /// The domain that log origins and signer names begin with.
     pub domain: String,
-    /// The founding nodes, strictly ascending by name. The n-th becomes node n and replica ID n of `_system`.
+    /// The initial members, strictly ascending by name. The n-th becomes node n and replica ID n of `_system`.
     pub founders: Vec<Founder>,
 }
 
@@ -72,7 +72,7 @@ impl MetadataCommand for BootstrapCluster {
         check_replication_factor(self.replication_factor)?;
         check_name("domain", &self.domain)?;
         let count = self.founders.len();
-        check_range("founders", count as u64, 1..=FOUNDERS_MAX as u64)?;
+        check_range("initial members", count as u64, 1..=FOUNDERS_MAX as u64)?;
         if let Threshold::Fixed(voters) = self.threshold {
             let max = (count as u64).min(u64::from(self.replication_factor));
             check_range("note threshold", voters.into(), 1..=max)?;
@@ -167,7 +167,7 @@ impl MetadataCommand for BootstrapCluster {
 }
 
 impl BootstrapCluster {
-    /// The first trust bundle, with the founding nodes' keys and the configured threshold.
+    /// The first trust bundle, with the initial members' keys and the configured threshold.
     fn first_bundle(&self) -> TrustBundle {
         let issued_at = self.founded_at_ns / NS_PER_SECOND;
         let voters = (1u64..).zip(&self.founders).map(|(number, founder)| BundleVoter {
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn founding_records_the_cluster_once() {
+    fn bootstrap_succeeds_only_once() {
         run("found a b c                     => founded
              get cluster                     => cluster c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1 test.ledger level 1
              get node/1                      => node 1 a a:1 Active
@@ -222,12 +222,12 @@ mod tests {
              get setting/replication-factor  => 3
              get setting/data-shards         => 8
              keys shard-                     =>
-             found a b c                     => refused: cluster c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1 was founded before
-             found x                         => refused: cluster c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1 was founded before");
+             found a b c                     => refused: cluster c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1 is already bootstrapped
+             found x                         => refused: cluster c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1c1 is already bootstrapped");
     }
 
     #[test]
-    fn the_first_bundle_trusts_a_majority_of_the_founders() {
+    fn first_bundle_trusts_majority_of_initial_members() {
         let script = Script::new("found a b c => founded");
         let value = script.value("bundle/1").expect("founding writes the bundle");
         let bundle = TrustBundle::decode(value).expect("a well-formed bundle");
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_founders_choose_how_many_voters_must_cosign() {
+    fn bootstrap_sets_cosigning_threshold() {
         let with = |threshold| BootstrapCluster { threshold, ..founded_by(&["a", "b", "c"]) };
         let majority =
             SystemCommand::BootstrapCluster(with(Threshold::Majority)).encode().expect("legal");
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_must_ascend_and_differ() {
+    fn initial_members_must_be_sorted_and_distinct() {
         let refused = |found: &BootstrapCluster| {
             SystemCommand::BootstrapCluster(found.clone()).encode().is_err()
         };

@@ -1,7 +1,7 @@
-//! A command's view of `_system` together with the changes it is about to make.
+//! A command's view of `_system`, overlaid with its pending changes.
 //!
-//! Owns the typed access to entities and the collection of a command's operations. Must never decide anything: the
-//! commands do.
+//! A draft gives typed access to entities and buffers the command's writes until they become operations. Policy
+//! decisions belong to the commands.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use super::entity::{
 use super::result::{PlanError, SystemFault, SystemRefusal, increment, refuse_if};
 use crate::entry::ELASTIC_LEVEL;
 
-/// Most shards that a new vault is spread over, which bounds the rows that are read for it.
+/// Maximum number of candidate shards for a new vault, which bounds the rows read to place it.
 const PLACES_MAX: usize = 64;
 
 const VAULT_PREFIX: &str = "vault/";
@@ -39,7 +39,7 @@ pub trait EntityView {
         visit: &mut dyn FnMut(&str, &[u8]) -> bool,
     ) -> Result<(), ReadFault>;
 
-    /// The same for the keys after this one.
+    /// Like `scan`, but only visits keys greater than `after`.
     fn scan_after(
         &self,
         prefix: &str,
@@ -50,14 +50,14 @@ pub trait EntityView {
     }
 }
 
-/// The end of a search for a vault.
+/// The outcome of a bounded search for a vault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum VaultSearch {
-    /// This one fits.
+    /// This vault matches.
     Found(VaultRef),
-    /// None up to this one does.
+    /// No vault up to this one matches; the search is incomplete.
     Open(VaultRef),
-    /// None does.
+    /// No vault matches.
     Ended,
 }
 
@@ -154,28 +154,28 @@ impl<'a> Draft<'a> {
         Ok(self.get::<ClusterEntity>(CLUSTER_KEY)?.is_some())
     }
 
-    /// A node that the command names. Refuses an unknown one.
+    /// Returns a node, or rejects the command if it is unknown.
     pub(super) fn node(&self, node: NodeId) -> Result<NodeEntity, PlanError> {
         Ok(self.get(&node_key(node))?.ok_or(SystemRefusal::UnknownNode { node })?)
     }
 
-    /// A shard that the command names. Refuses an unknown one.
+    /// Returns a shard, or rejects the command if it is unknown.
     pub(super) fn shard(&self, shard: ShardId) -> Result<ShardEntity, PlanError> {
         Ok(self.get(&shard_key(shard))?.ok_or(SystemRefusal::NoSuchShard { shard })?)
     }
 
-    /// A vault that the command names. Refuses an unknown one.
+    /// Returns a vault, or rejects the command if it is unknown.
     pub(super) fn vault(&self, vault: VaultRef) -> Result<VaultEntity, PlanError> {
         Ok(self.get(&vault_key(vault))?.ok_or(SystemRefusal::UnknownVault { vault })?)
     }
 
-    /// A namespace that the command names. Refuses an unknown one.
+    /// Returns a namespace, or rejects the command if it is unknown.
     pub(super) fn namespace(&self, namespace: NamespaceId) -> Result<NamespaceEntity, PlanError> {
         let entity = self.get(&namespace_key(namespace))?;
         Ok(entity.ok_or(SystemRefusal::UnknownNamespace { namespace })?)
     }
 
-    /// The same; refuses a deleted one too.
+    /// Returns a namespace, or rejects the command if it is unknown or deleted.
     pub(super) fn active_namespace(
         &self,
         namespace: NamespaceId,
@@ -186,7 +186,7 @@ impl<'a> Draft<'a> {
         Ok(entity)
     }
 
-    /// Adds a namespace under an id and a name that none has.
+    /// Adds a namespace. Its ID and name must be unused.
     pub(super) fn add_namespace(&mut self, id: NamespaceId, name: &str) {
         let entity = NamespaceEntity {
             id,
@@ -205,7 +205,7 @@ impl<'a> Draft<'a> {
         self.list("node/")
     }
 
-    /// Takes the next number of a counter that was created at bootstrap.
+    /// Allocates the next value of a counter that was created at bootstrap.
     pub(super) fn draw(&mut self, counter: &str) -> Result<u64, SystemFault> {
         let key = sequence_key(counter);
         let SequenceEntity { next } = self.expect(&key)?;
@@ -214,13 +214,13 @@ impl<'a> Draft<'a> {
         Ok(next)
     }
 
-    /// The number that a counter gives out next.
+    /// Returns the next value of a counter without allocating it.
     pub(super) fn next_of(&self, counter: &str) -> Result<u64, SystemFault> {
         Ok(self.expect::<SequenceEntity>(&sequence_key(counter))?.next)
     }
 
-    /// Looks at up to `count_max` vaults after one, in the order of their keys, for one that fits. Must come before the
-    /// command's own changes of vaults.
+    /// Scans up to `count_max` vaults after `after`, in key order, for one that matches. Must be called before the
+    /// command changes any vault.
     pub(super) fn find_vault(
         &self,
         after: Option<VaultRef>,
@@ -228,7 +228,7 @@ impl<'a> Draft<'a> {
         fits: impl Fn(&VaultEntity) -> bool,
     ) -> Result<VaultSearch, SystemFault> {
         let is_vault = |key: &String| key.starts_with(VAULT_PREFIX);
-        assert!(!self.changes.keys().any(is_vault), "searched before changes");
+        assert!(!self.changes.keys().any(is_vault), "vaults must be searched before they are changed");
         let (mut count, mut search) = (0_usize, Ok(VaultSearch::Ended));
         let after = after.map_or_else(|| VAULT_PREFIX.to_owned(), vault_key);
         self.view.scan_after(VAULT_PREFIX, &after, &mut |key, value| {
@@ -243,7 +243,7 @@ impl<'a> Draft<'a> {
             matches!(search, Ok(VaultSearch::Open(_)))
         })?;
         match search {
-            // It was the last one.
+            // That was the last vault.
             Ok(VaultSearch::Open(_)) if count < count_max => Ok(VaultSearch::Ended),
             search => search,
         }
@@ -255,7 +255,7 @@ impl<'a> Draft<'a> {
         prefix: &str,
         mut visit: impl FnMut(E) -> bool,
     ) -> Result<(), SystemFault> {
-        assert!(!self.changes.keys().any(|key| key.starts_with(prefix)), "visited before changes");
+        assert!(!self.changes.keys().any(|key| key.starts_with(prefix)), "entities must be scanned before they are changed");
         let mut ended = Ok(true);
         self.view.scan(prefix, &mut |key, value| {
             ended = decode::<E>(key, value).map(&mut visit);
@@ -264,8 +264,9 @@ impl<'a> Draft<'a> {
         ended.map(|_| ())
     }
 
-    /// The data shard for a new vault: one of the emptier half, chosen by the vault's ids. Would the emptiest get every
-    /// vault, a shard that is added would have all writes of new vaults alone. `None` if there is no data shard.
+    /// Picks the data shard for a new vault from the less loaded half, based on the vault's IDs. Always picking the
+    /// least loaded one would send the writes of all new vaults to a newly added shard. `None` if there is no data
+    /// shard.
     pub(super) fn shard_for(&self, vault: VaultRef) -> Result<Option<ShardId>, SystemFault> {
         let touches_order = |key: &String| key.starts_with(SHARD_BY_LOAD_PREFIX);
         assert!(!self.changes.keys().any(touches_order), "a command places at most one vault");
@@ -300,7 +301,7 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// Counts one more vault of a shard. False if it is not a data shard.
+    /// Increments a shard's vault count. Returns false if it is not a data shard.
     pub(super) fn count_vault(&mut self, shard: ShardId) -> Result<bool, SystemFault> {
         let key = shard_vaults_key(shard);
         let Some(ShardVaultsEntity { vaults }) = self.get(&key)? else { return Ok(false) };
@@ -312,7 +313,7 @@ impl<'a> Draft<'a> {
         Ok(true)
     }
 
-    /// Counts one vault less for its shard.
+    /// Decrements a shard's vault count.
     pub(super) fn uncount_vault(&mut self, shard: ShardId) -> Result<(), SystemFault> {
         let key = shard_vaults_key(shard);
         let ShardVaultsEntity { vaults } = self.expect(&key)?;
@@ -322,7 +323,7 @@ impl<'a> Draft<'a> {
         self.list_by_load(fewer, shard)
     }
 
-    /// Lists a shard among those that get new vaults, unless it was made for a relocation.
+    /// Makes a shard eligible for new vaults, unless it is a relocation's transit shard.
     pub(super) fn list_by_load(&mut self, vaults: u64, shard: ShardId) -> Result<(), SystemFault> {
         if !self.is_transit(shard)? {
             self.put(shard_by_load_key(vaults, shard), &ShardByLoadEntity { shard });
@@ -347,9 +348,9 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// The fault of an entity whose number cannot have come from commands.
+/// The error for an entity field that no sequence of commands can produce.
 fn impossible(key: &str, field: &'static str) -> SystemFault {
-    let source = DecodeError::Invalid { field, rule: "is one that no command leaves" };
+    let source = DecodeError::Invalid { field, rule: "has a value that no command can produce" };
     SystemFault::Entity { key: key.to_owned(), source }
 }
 

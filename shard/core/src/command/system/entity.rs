@@ -1,13 +1,13 @@
-//! Entities of `_system` that only its own commands and jobs read.
+//! Keys and encodings of the `_system` entities that only its own commands and background jobs read.
 //!
-//! Owns their keys and encoding. Entities that verifiers or routing read are in `ledger_proof::system_entity`.
+//! Entities that verifiers or routing read are in `ledger_proof::system_entity`.
 
 use ledger_proof::system_entity::SystemEntity;
 use ledger_types::{NamespaceId, NodeId, OwnerEpoch, ShardId, VaultRef};
 
 /// The owner epoch of every new vault, including that of `_system`.
 pub const FIRST_OWNER_EPOCH: OwnerEpoch = OwnerEpoch(1);
-/// The first replica ID that is not a founding node's.
+/// The first replica ID allocated after those of the initial members.
 pub const FIRST_REPLICA_ID: u64 = 1000;
 /// The highest id that fits the API's signed integers.
 pub const PUBLIC_ID_MAX: u64 = i64::MAX as u64;
@@ -49,7 +49,7 @@ pub fn namespace_deletion_key(namespace: NamespaceId) -> String {
     format!("deletion/namespace/{namespace}")
 }
 
-/// Key of the record that a node is to leave the cluster for good.
+/// Key of the record that a node is being decommissioned.
 pub fn decommission_key(node: NodeId) -> String {
     format!("decommission/{node}")
 }
@@ -69,10 +69,10 @@ pub fn closing_key(shard: ShardId) -> String {
     format!("closing/{shard}")
 }
 
-/// How far the search for vaults of a shard has come that is to be removed. Ends as soon as the shard gets one.
+/// Progress of the scan that checks that a closing shard has no vaults. Removed as soon as the shard gets a vault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClosingEntity {
-    /// The last vault that was looked at, in the order of their keys.
+    /// The last vault scanned, in key order.
     pub after: VaultRef,
 }
 
@@ -103,7 +103,7 @@ impl SystemEntity for PendingEntity {
 /// The number of vaults assigned to a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ShardVaultsEntity {
-    /// The number.
+    /// Number of vaults.
     pub vaults: u64,
 }
 
@@ -141,10 +141,10 @@ impl SystemEntity for DeletionEntity {
 
 /// Records that a draining node is to leave the cluster once it is empty. Stays until [`super::RetireNode`].
 ///
-/// Not a state of the node itself: clients of earlier releases decode nodes, and would refuse one that they do not know.
+/// This is not a node state, because clients of earlier releases decode nodes and would reject an unknown state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DecommissionEntity {
-    /// When an operator asked for it, Unix nanoseconds.
+    /// When the operator requested it, in Unix nanoseconds.
     pub requested_at_ns: u64,
 }
 
@@ -154,10 +154,10 @@ impl SystemEntity for DecommissionEntity {
     ledger_proof::fields!(requested_at_ns);
 }
 
-/// A number that operators chose.
+/// A numeric cluster setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SettingEntity {
-    /// The number.
+    /// Value of the setting.
     pub value: u64,
 }
 
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_fixed() {
+    fn entity_encodings_are_stable() {
         let vault = VaultRef::new(3, 7);
         let pending = PendingEntity { vault, shard: ShardId(2), owner_epoch: OwnerEpoch(1) };
         check(pending, "010000000000000003000000000000000700000000000000020000000000000001");
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_fixed_and_order_by_load() {
+    fn entity_keys_are_stable_and_sort_by_load() {
         assert_eq!(pending_key(VaultRef::new(3, 7)), "pending/3/7");
         assert_eq!(vault_deletion_key(VaultRef::new(3, 7)), "deletion/vault/3/7");
         assert_eq!(namespace_deletion_key(NamespaceId(3)), "deletion/namespace/3");

@@ -1,8 +1,9 @@
-//! Hand-overs: vaults go from one shard to another one on the same nodes.
+//! Ownership transfer: moves vaults between two shards on the same nodes, without copying data.
 //!
-//! Owns the record, the commands that begin, decide and end one, their tests, and what other commands ask of the
-//! record. There is at most one for each shard, and it is all that a new leader of `_system` needs to go on. Must never
-//! change a vault's owner but by [`DecideHandOver`], nor decide twice.
+//! A transfer is begun, decided and ended by three commands, with `_system` acting as the coordinator of a two-phase
+//! commit. Each shard takes part in at most one transfer at a time, and its record is all that a new leader of
+//! `_system` needs to resume it. Only the decision (see [`DecideHandOver`]) changes a vault's owner, and it is made
+//! once.
 
 use ledger_proof::encoding::{DecodeError, Field as _, Reader, Writer};
 use ledger_proof::system_entity::{
@@ -21,58 +22,58 @@ use crate::entry::ELASTIC_LEVEL;
 
 /// Prefix of the records' keys.
 pub const HAND_OVER_PREFIX: &str = "handover/";
-/// Most vaults that go together.
+/// Maximum number of vaults in one transfer.
 pub const HAND_OVER_VAULTS_MAX: usize = 64;
 /// Bytes of a vault in a record, without its tip.
 const VAULT_LEN: usize = VaultRef::LEN + 8;
 
-/// Key of the record of a shard that gives vaults away.
+/// Key of the transfer record of a source shard.
 pub fn hand_over_key(source: ShardId) -> String {
     format!("{HAND_OVER_PREFIX}{source}")
 }
 
-/// Who gets the vaults.
+/// The outcome of an ownership transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HandOverDecision {
-    /// Not decided: the source releases them.
+    /// Undecided: the source is releasing the vaults.
     Open,
-    /// The target, in the next epoch. One tip for each vault, as every replica has confirmed it.
+    /// Committed: the target owns the vaults in the next epoch. Holds each vault's tip, as confirmed by every replica.
     Target(Vec<ReleasedTip>),
-    /// The source keeps them, in the epoch after that.
+    /// Aborted: the source keeps the vaults, in the epoch after the target's.
     Source,
 }
 
-/// A vault that is handed over.
+/// A vault in an ownership transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MovingVault {
     /// The vault.
     pub vault: VaultRef,
-    /// The epoch in which the source owned it when the hand-over began.
+    /// The epoch in which the source owned the vault when the transfer began.
     pub owner_epoch: OwnerEpoch,
 }
 
-/// A hand-over in progress.
+/// An ownership transfer in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HandOverEntity {
-    /// Its number, which no other hand-over has.
+    /// Unique ID of the transfer.
     pub id: u64,
-    /// The shard that has the vaults.
+    /// The source shard.
     pub source: ShardId,
-    /// The shard that is to get them.
+    /// The target shard.
     pub target: ShardId,
     /// The vaults, ascending.
     pub vaults: Vec<MovingVault>,
-    /// Who gets them.
+    /// The outcome, once decided.
     pub decision: HandOverDecision,
 }
 
 impl HandOverEntity {
-    /// True if the shard gives vaults away or gets them.
+    /// True if the shard is the source or the target.
     pub fn involves(&self, shard: ShardId) -> bool {
         [self.source, self.target].contains(&shard)
     }
 
-    /// The shard that gets the vaults and the epoch in which it owns this one. `None` before the decision.
+    /// Returns the vault's next owner and owner epoch, or `None` before the decision.
     pub fn next_owner(&self, vault: &MovingVault) -> Option<(ShardId, OwnerEpoch)> {
         match self.decision {
             HandOverDecision::Open => None,
@@ -131,7 +132,7 @@ impl SystemEntity for HandOverEntity {
     }
 }
 
-/// Writes vaults with their number.
+/// Writes a count-prefixed list of vaults.
 #[expect(clippy::expect_used, reason = "`check` or decoding has limited the count")]
 pub(super) fn write_vaults(vaults: &[VaultRef], out: &mut Writer<'_>) {
     out.u16(u16::try_from(vaults.len()).expect("a command names few vaults"));
@@ -147,7 +148,7 @@ pub(super) fn read_vaults(
     })
 }
 
-/// Writes the tips of released vaults with their number.
+/// Writes a count-prefixed list of released tips.
 #[expect(clippy::expect_used, reason = "`check` or decoding has limited the count")]
 fn write_tips(tips: &[ReleasedTip], writer: &mut Writer<'_>) {
     writer.u16(u16::try_from(tips.len()).expect("at most HAND_OVER_VAULTS_MAX"));
@@ -169,17 +170,17 @@ impl Draft<'_> {
         self.list(HAND_OVER_PREFIX)
     }
 
-    /// True if the shard hands vaults over, or gets some.
+    /// True if the shard is the source or the target of a transfer.
     pub(super) fn is_handing_over(&self, shard: ShardId) -> Result<bool, SystemFault> {
         Ok(self.hand_overs()?.iter().any(|one| one.involves(shard)))
     }
 
-    /// Refuses to change a shard that hands vaults over, or gets some.
+    /// Rejects the command if the shard takes part in a transfer.
     pub(super) fn check_no_hand_over(&self, shard: ShardId) -> Result<(), PlanError> {
         refuse_if(self.is_handing_over(shard)?, SystemRefusal::ShardHandsOver { shard })
     }
 
-    /// Refuses to change a vault that is handed over.
+    /// Rejects the command if the vault is being transferred.
     pub(super) fn check_stays(&self, vault: VaultRef) -> Result<(), PlanError> {
         let is_moving =
             |one: &HandOverEntity| one.vaults.iter().any(|moving| moving.vault == vault);
@@ -188,18 +189,18 @@ impl Draft<'_> {
     }
 }
 
-/// Name of the counter of hand-overs. It begins with the first one.
+/// Name of the counter of transfer IDs, which the first transfer creates.
 const HAND_OVER_SEQUENCE: &str = "handover";
 
-/// Records that vaults are to go to another shard on the same nodes. Until [`EndHandOver`] the members of both shards
-/// stay as they are, and the vaults are not deleted.
+/// Begins an ownership transfer of vaults to another shard on the same nodes. Until [`EndHandOver`], the membership of
+/// both shards is frozen and the vaults cannot be deleted.
 ///
 /// Fields: `source u64 ‖ target u64 ‖ vault count u16 ‖ vaults 16`, strictly ascending.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BeginHandOver {
-    /// The shard that has the vaults.
+    /// The source shard.
     pub source: ShardId,
-    /// The shard that is to get them.
+    /// The target shard.
     pub target: ShardId,
     /// The vaults, strictly ascending.
     pub vaults: Vec<VaultRef>,
@@ -246,7 +247,7 @@ impl MetadataCommand for BeginHandOver {
     }
 }
 
-/// Errors unless these are as many vaults as can move together, in strictly ascending order.
+/// Checks that the number of vaults is within the limit and that they are strictly ascending.
 pub(super) fn check_vaults(vaults: &[VaultRef]) -> Result<(), InvalidCommand> {
     check_range("vaults", vaults.len() as u64, 1..=HAND_OVER_VAULTS_MAX as u64)?;
     match vaults.is_sorted_by(|one, next| one < next) {
@@ -255,13 +256,13 @@ pub(super) fn check_vaults(vaults: &[VaultRef]) -> Result<(), InvalidCommand> {
     }
 }
 
-/// Refuses shards that cannot hand vaults over.
+/// Rejects the command unless a transfer between these shards is possible.
 fn check_siblings(source: ShardId, target: ShardId, draft: &Draft<'_>) -> Result<(), PlanError> {
     let mut nodes = Vec::new();
     for shard in [source, target] {
         let entity = settled_shard(shard, draft)?;
         draft.check_no_hand_over(shard)?;
-        // Until its recovery ends, a vault that it did not have before would count as lost.
+        // Until its recovery ends, a newly adopted vault would be counted as lost.
         let is_recovering = draft.get::<RecoveryEntity>(&recovery_key(shard))?.is_some();
         refuse_if(is_recovering, SystemRefusal::ShardRecovers { shard })?;
         nodes.push(nodes_of(&entity));
@@ -270,7 +271,7 @@ fn check_siblings(source: ShardId, target: ShardId, draft: &Draft<'_>) -> Result
     refuse_if(!is_possible, SystemRefusal::NotSiblings { from: source, to: target })
 }
 
-/// The vault as the record lists it. Refuses one that cannot be handed over.
+/// Returns the vault's entry for the record, or rejects the command if the vault cannot be transferred.
 pub(super) fn movable(
     vault: VaultRef,
     source: ShardId,
@@ -285,16 +286,16 @@ pub(super) fn movable(
     }
 }
 
-/// Gives the vaults of a hand-over to the target, or leaves them to the source. Only this gives a vault another owner
-/// or epoch: an epoch is given out once, to one shard.
+/// Commits an ownership transfer to the target, or aborts it. Only this decision changes a vault's owner or epoch, so
+/// each epoch is assigned once, to one shard.
 ///
 /// Fields: `source u64 ‖ id u64 ‖ has tips u8 ‖ tip count u16 ‖ (height u64 ‖ block hash 32)*`; the count and the tips
 /// only if there are some.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DecideHandOver {
-    /// The shard that has the vaults.
+    /// The source shard.
     pub source: ShardId,
-    /// The hand-over.
+    /// ID of the transfer.
     pub id: u64,
     /// The vaults' tips in the record's order, if every replica has confirmed that they are released. `None`: the
     /// source keeps them.
@@ -351,7 +352,7 @@ impl MetadataCommand for DecideHandOver {
     }
 }
 
-/// Leaves the vaults of every undecided hand-over of these shards to the shard that has them.
+/// Aborts every undecided transfer that involves one of these shards.
 pub(super) fn leave_all(
     shards: impl Fn(ShardId) -> bool,
     draft: &mut Draft<'_>,
@@ -366,7 +367,7 @@ pub(super) fn leave_all(
     Ok(())
 }
 
-/// Carries a decision out: each vault gets its next owner and epoch.
+/// Applies a decision: assigns each vault its next owner and epoch.
 #[expect(clippy::expect_used, reason = "both callers have just set the decision")]
 fn give(record: &HandOverEntity, draft: &mut Draft<'_>) -> Result<(), SystemFault> {
     let source = record.source;
@@ -386,14 +387,14 @@ fn give(record: &HandOverEntity, draft: &mut Draft<'_>) -> Result<(), SystemFaul
     Ok(())
 }
 
-/// Removes the record of a hand-over whose vaults have their owner.
+/// Removes the record of a decided ownership transfer.
 ///
 /// Fields: `source u64 ‖ id u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EndHandOver {
-    /// The shard that had the vaults.
+    /// The source shard.
     pub source: ShardId,
-    /// The hand-over.
+    /// ID of the transfer.
     pub id: u64,
 }
 
@@ -433,21 +434,21 @@ pub(super) mod tests {
          sibling 1            => shard 3 created";
 
     #[test]
-    fn a_hand_over_is_recorded_once_and_holds_everything_else_back() {
+    fn transfer_begins_once_and_blocks_conflicting_changes() {
         let mut script = Script::new(SIBLINGS);
         script.run(
             "begin 1 3 1/0 1/2       => hand-over 1
              begin 1 3 1/0 1/2       => hand-over 1, nothing changed
-             begin 1 3 1/0           => refused: shard 1 is handing vaults over
-             begin 3 1 1/0           => refused: shard 3 is handing vaults over
+             begin 1 3 1/0           => refused: shard 1 has an ownership transfer in progress
+             begin 3 1 1/0           => refused: shard 3 has an ownership transfer in progress
              get handover/1          => 1: 1 to 3: 1/0@1 1/2@1 Open
              get vault/1/2           => vault 1/2 on 1 epoch 1 Active
              delete-vault 1/2        => refused: vault 1/2 is moving to another shard
              delete-namespace 1      => refused: vault 1/0 is moving to another shard
-             replace 1 1000 node=2   => refused: shard 1 is handing vaults over
-             replace 3 1002 node=2   => refused: shard 3 is handing vaults over
-             change 3 epoch=1 add=2  => refused: shard 3 is handing vaults over
-             close 3                 => refused: shard 3 is handing vaults over
+             replace 1 1000 node=2   => refused: shard 1 has an ownership transfer in progress
+             replace 3 1002 node=2   => refused: shard 3 has an ownership transfer in progress
+             change 3 epoch=1 add=2  => refused: shard 3 has an ownership transfer in progress
+             close 3                 => refused: shard 3 has an ownership transfer in progress
              decide 1 id=1           => stays on 1
              end 1 id=1              => hand-over 1 ended
              delete-vault 1/2        => vault 1/2 deleted",
@@ -455,17 +456,17 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_cannot_be_handed_over_is_named() {
+    fn transfer_rejects_invalid_shards_and_vaults() {
         let mut script = Script::new(SIBLINGS);
         script.run(
             "begin 1 9 1/0     => refused: shard 9 is not a data shard of this cluster
              begin 0 1 1/0     => refused: shard 0 is not a data shard of this cluster
-             begin 1 1 1/0     => refused: shards 1 and 1 are not two shards on the same nodes
-             begin 1 2 1/0     => refused: shards 1 and 2 are not two shards on the same nodes
+             begin 1 1 1/0     => refused: shards 1 and 1 must be distinct shards on the same nodes
+             begin 1 2 1/0     => refused: shards 1 and 2 must be distinct shards on the same nodes
              begin 1 3 1/1     => refused: vault 1/1 belongs to shard 2
              begin 1 3 1/7     => refused: vault 1/7 does not exist
              vault 1 id=9      => vault 1/9 on 3 epoch 1 pending created
-             begin 3 1 1/9     => refused: vault 1/9 is being made
+             begin 3 1 1/9     => refused: vault 1/9 is still being created
              delete-vault 1/2  => vault 1/2 deleted
              begin 1 3 1/2     => refused: vault 1/2 is being deleted
              deleted 1/2 epoch=1  => ended 1/2
@@ -474,7 +475,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn vaults_are_few_and_in_order() {
+    fn transfer_vault_list_is_bounded_and_sorted() {
         let (source, target) = (ShardId(1), ShardId(2));
         let is_legal = |vaults: &[u64]| {
             let vaults = vaults.iter().map(|vault| VaultRef::new(1, *vault)).collect();
@@ -487,13 +488,13 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_target_gets_the_vaults_once() {
+    fn transfer_commits_to_target_once() {
         let mut script = Script::new(SIBLINGS);
         script.run(
             "begin 1 3 1/0 1/2        => hand-over 1
-             decide 1 id=2 heights=4,5  => refused: there is no hand-over 2
-             decide 1 id=1 heights=4  => refused: there is no hand-over 1
-             end 1 id=1               => refused: hand-over 1 is not decided
+             decide 1 id=2 heights=4,5  => refused: no matching ownership transfer with ID 2
+             decide 1 id=1 heights=4  => refused: no matching ownership transfer with ID 1
+             end 1 id=1               => refused: ownership transfer 1 is not decided yet
              decide 1 id=1 heights=4,5  => goes to 3
              decide 1 id=1            => goes to 3, nothing changed
              get vault/1/0            => vault 1/0 on 3 epoch 2 Active
@@ -506,12 +507,12 @@ pub(super) mod tests {
              end 1 id=1               => hand-over 1 ended, nothing changed
              get handover/1           => none
              begin 3 1 1/2            => hand-over 2
-             decide 1 id=1            => refused: there is no hand-over 1",
+             decide 1 id=1            => refused: no matching ownership transfer with ID 1",
         );
     }
 
     #[test]
-    fn the_source_keeps_them_in_a_later_epoch_than_the_target_would_have() {
+    fn transfer_abort_skips_the_targets_epoch() {
         let mut script = Script::new(SIBLINGS);
         script.run(
             "begin 1 3 1/2            => hand-over 1

@@ -1,6 +1,6 @@
-//! What every command of the cluster metadata defines.
+//! The trait that every metadata command implements, and shared validation helpers.
 //!
-//! Owns the interface between [`super::SystemCommand`] and the commands' files. Must never know a particular command.
+//! This is the interface between [`super::SystemCommand`] and the individual commands.
 
 use std::ops::RangeInclusive;
 
@@ -12,20 +12,19 @@ use thiserror::Error;
 use super::draft::Draft;
 use super::result::{PlanError, SystemResult};
 
-/// The result of a command's plan; refusals discard its operations.
+/// The result of planning a command. A rejection discards the command's operations.
 pub(super) type Answer = Result<SystemResult, PlanError>;
 
-/// A kind of change of `_system`.
+/// A kind of metadata command.
 pub(super) trait MetadataCommand: Sized {
     /// The lowest feature level of a cluster in which it may be proposed: for a new kind, the one introduced with it.
     const FIRST_LEVEL: u16 = 1;
-    /// It adds lasting data that the cluster can do without, and so needs free disk space on the voters.
+    /// The command adds non-essential persistent data, and therefore needs free disk space on the voters.
     const ADDS_DATA: bool = false;
-    /// It is refused until the cluster is bootstrapped.
+    /// The command is rejected until the cluster is bootstrapped.
     const NEEDS_CLUSTER: bool = true;
 
-    /// Errors if a field is invalid. Called before a command is encoded and after it is decoded, so that no log has one
-    /// that fails.
+    /// Validates the fields. Called before encoding and after decoding, so that no log contains an invalid command.
     fn check(&self) -> Result<(), InvalidCommand> {
         Ok(())
     }
@@ -36,7 +35,7 @@ pub(super) trait MetadataCommand: Sized {
     /// Reads the fields. Must error on a length or count over its limit before it allocates.
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
 
-    /// Makes the changes in the draft.
+    /// Records the command's changes in the draft.
     fn plan(&self, draft: &mut Draft<'_>) -> Answer;
 }
 
@@ -49,9 +48,9 @@ pub enum InvalidCommand {
     Text(#[from] InvalidInput),
     #[error("{field} must be from {min} to {max}")]
     OutOfRange { field: &'static str, min: u64, max: u64 },
-    #[error("founders must have different stores and keys, and ascend by name")]
+    #[error("initial members must have distinct stores and keys, and be sorted by name")]
     Founders,
-    #[error("vaults must ascend")]
+    #[error("vaults must be in strictly ascending order")]
     VaultOrder,
     #[error(
         "identity must be plaintext, or cert: and the name in a certificate, of at most {IDENTITY_BYTES_MAX} bytes"
@@ -72,7 +71,7 @@ pub(super) fn check_range(
     Err(InvalidCommand::OutOfRange { field, min, max })
 }
 
-/// Reads items one by one after their number, a `u16`. `limits` are as for [`Reader::list`].
+/// Reads a list prefixed with a `u16` count. `limits` are as for [`Reader::list`].
 pub(super) fn read_list<'a, T>(
     reader: &mut Reader<'a>,
     field: &'static str,
@@ -94,10 +93,10 @@ impl From<InvalidCommand> for DecodeError {
                 | InvalidInput::BadName { field },
             )
             | InvalidCommand::OutOfRange { field, .. } => field,
-            InvalidCommand::Founders => "founders",
+            InvalidCommand::Founders => "initial members",
             InvalidCommand::VaultOrder => "vaults",
             InvalidCommand::Identity => "identity",
         };
-        DecodeError::Invalid { field, rule: "breaks its rule" }
+        DecodeError::Invalid { field, rule: "fails validation" }
     }
 }

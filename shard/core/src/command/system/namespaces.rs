@@ -1,6 +1,6 @@
 //! Commands that create, rename and delete namespaces.
 //!
-//! Owns their encoding, effect and tests. Must never give a name or an id to two namespaces.
+//! Namespace names and IDs are unique in the cluster.
 
 use ledger_proof::system_entity::{
     NamespaceEntity, NamespaceNameEntity, NamespaceState, VaultEntity, VaultState, namespace_key,
@@ -23,7 +23,7 @@ use crate::entry::ELASTIC_LEVEL;
 /// Fields: `name (u16 len) ‖ option of shard u64`, an option being `0x00` or `0x01 ‖ value`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreateNamespace {
-    /// Its name, unique in the cluster.
+    /// The namespace's name, unique in the cluster.
     pub name: String,
     /// The data shard of its own entities; one with few vaults if `None`.
     pub shard: Option<ShardId>,
@@ -49,7 +49,7 @@ impl MetadataCommand for CreateNamespace {
     ledger_proof::fields!(name, shard);
 
     fn plan(&self, draft: &mut Draft<'_>) -> Answer {
-        // Before the ids: those that callers have chosen are skipped, and a refused command would skip them again.
+        // Check the name first: allocation skips caller-chosen IDs, and a rejected command would repeat that work.
         check_free(&self.name, draft)?;
         let id = loop {
             let id = NamespaceId(draft.draw(NAMESPACE_SEQUENCE)?);
@@ -62,7 +62,7 @@ impl MetadataCommand for CreateNamespace {
     }
 }
 
-/// Refuses a name that a namespace has.
+/// Rejects the command if the name is in use.
 fn check_free(name: &str, draft: &Draft<'_>) -> Result<(), PlanError> {
     match draft.get::<NamespaceNameEntity>(&namespace_name_key(name))? {
         Some(named) => Err(SystemRefusal::NamespaceNameTaken { namespace: named.id }.into()),
@@ -70,7 +70,7 @@ fn check_free(name: &str, draft: &Draft<'_>) -> Result<(), PlanError> {
     }
 }
 
-/// Creates a namespace under an id and a name that none has, with the vault of its own entities.
+/// Creates a namespace and its vault 0. The ID and the name must be unused.
 fn create(id: NamespaceId, name: &str, shard: Option<ShardId>, draft: &mut Draft<'_>) -> Answer {
     let own_vault = VaultRef { namespace: id, vault: VaultId(0) };
     let shard = place(own_vault, shard, Retention::KEEP_ALL, draft)?;
@@ -79,14 +79,14 @@ fn create(id: NamespaceId, name: &str, shard: Option<ShardId>, draft: &mut Draft
     Ok(SystemResult::NamespaceCreated { namespace: id, shard, owner_epoch })
 }
 
-/// Creates a namespace under an id that the caller chose, so that a repeated request finds it.
+/// Creates a namespace with a caller-chosen ID, which makes retries idempotent.
 ///
 /// Fields: `id u64 ‖ name (u16 len)`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreateNamespaceAs {
-    /// Its id, at least 1.
+    /// The namespace's ID, at least 1.
     pub id: NamespaceId,
-    /// Its name, unique in the cluster.
+    /// The namespace's name, unique in the cluster.
     pub name: String,
 }
 
@@ -117,7 +117,7 @@ impl MetadataCommand for CreateNamespaceAs {
     }
 }
 
-/// Gives a namespace another name; the old one is free at once.
+/// Renames a namespace. The old name becomes available immediately.
 ///
 /// Fields: `namespace u64 ‖ name (u16 len)`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_gets_an_id_and_its_vault_0_a_place() {
+    fn namespace_creation_assigns_id_and_places_vault_0() {
         run("found a b c              => founded
              shards 2 factor=3        => 2 shards, new: 1 2
              namespace acme           => namespace 1 on shard 1
@@ -223,7 +223,7 @@ mod tests {
              namespace acme      => refused: there is no data shard yet
              shards 1 factor=1   => 1 shards, new: 1
              namespace acme      => namespace 1 on shard 1
-             namespace acme      => refused: the name belongs to namespace 1
+             namespace acme      => refused: the name is already used by namespace 1
              namespace b on=0    => refused: shard 0 is not a data shard of this cluster
              namespace b on=9    => refused: shard 9 is not a data shard of this cluster
              namespace b         => namespace 2 on shard 1");
@@ -245,18 +245,18 @@ mod tests {
                              shards 1 factor=1  => 1 shards, new: 1";
 
     #[test]
-    fn a_repeated_creation_finds_the_namespace_and_others_skip_its_id() {
+    fn namespace_with_chosen_id_is_idempotent_and_skipped_by_allocation() {
         let mut script = Script::new(ONE_SHARD);
         script.run(
             "namespace acme id=2           => namespace 2 on shard 1
              namespace acme id=2           => namespace 2 on shard 1, nothing changed
-             namespace acme id=3           => refused: the name belongs to namespace 2
-             namespace globex id=2         => refused: namespace 2 has another name
+             namespace acme id=3           => refused: the name is already used by namespace 2
+             namespace globex id=2         => refused: namespace 2 already exists with a different name
              get namespace/2               => namespace 2 acme Active
              get vault/2/0                 => vault 2/0 on 1 epoch 1 Creating
              namespace globex              => namespace 1 on shard 1
              namespace initech             => namespace 3 on shard 1
-             namespace hooli id=3          => refused: namespace 3 has another name
+             namespace hooli id=3          => refused: namespace 3 already exists with a different name
              namespace hooli id=9223372036854775807  => namespace 9223372036854775807 on shard 1",
         );
         script.set_namespace_state(NamespaceId(2), NamespaceState::Deleting);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_public_ones() {
+    fn namespace_id_must_be_in_public_range() {
         let is_valid = |id| {
             let command = CreateNamespaceAs { id: NamespaceId(id), name: "acme".to_owned() };
             command.check().is_ok()
@@ -273,12 +273,12 @@ mod tests {
     }
 
     #[test]
-    fn a_name_moves_and_frees_the_old_one() {
+    fn namespace_rename_frees_the_old_name() {
         run("found a               => founded
              shards 1 factor=1     => 1 shards, new: 1
              namespace acme        => namespace 1 on shard 1
              namespace globex      => namespace 2 on shard 1
-             rename 1 globex       => refused: the name belongs to namespace 2
+             rename 1 globex       => refused: the name is already used by namespace 2
              rename 3 initech      => refused: namespace 3 does not exist
              rename 1 acme         => renamed 1, nothing changed
              rename 1 initech      => renamed 1
@@ -299,16 +299,16 @@ mod tests {
                                  namespace acme     => namespace 1 on shard 1";
 
     #[test]
-    fn a_namespace_ends_with_its_own_entities_and_frees_its_name() {
+    fn namespace_deletion_deletes_vault_0_and_frees_the_name() {
         let mut script = Script::new(ONE_NAMESPACE);
         script.run(
-            "delete-namespace 1          => refused: vault 1/0 is being made
+            "delete-namespace 1          => refused: vault 1/0 is still being created
              active 1/0 epoch=1          => active 1/0 epoch 1
              delete-namespace 1          => namespace 1 deleted
              get namespace/1             => namespace 1 acme Deleting
              get vault/1/0               => vault 1/0 on 1 epoch 1 Deleting
              get deletion/namespace/1    => deleted
-             namespace acme              => refused: the name belongs to namespace 1
+             namespace acme              => refused: the name is already used by namespace 1
              vault 1                     => refused: namespace 1 is deleted
              delete-namespace 1          => namespace 1 deleted, nothing changed
              deleted 1/0 epoch=1         => ended 1/0
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_with_vaults_stays() {
+    fn namespace_with_vaults_cannot_be_deleted() {
         let mut script = Script::new(ONE_NAMESPACE);
         script.run(
             "active 1/0 epoch=1   => active 1/0 epoch 1

@@ -1,8 +1,8 @@
-//! Commands about the nodes of the cluster.
+//! Node commands: register, drain, decommission and retire nodes, and raise the feature level.
 //!
-//! Owns their encoding, effect and tests. Must never give one store two numbers, one public key to two stores, or one
-//! name to two nodes that are not removed; nor take the last node that may have replicas, nor retire one with a
-//! replica.
+//! A store has one node ID, a public key belongs to one store, and a name belongs to at most one node that is not
+//! removed. At least one node always stays eligible for replicas, and a node that still has a replica cannot be
+//! retired.
 
 use std::collections::BTreeSet;
 
@@ -19,18 +19,18 @@ use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_ran
 use super::result::{PlanError, SystemRefusal, SystemResult, refuse_if};
 use crate::entry::ELASTIC_LEVEL;
 
-/// Assigns a number to a node, or updates the address of a registered one.
+/// Assigns an ID to a node, or updates the address of a registered one.
 ///
-/// A new store with the name of a registered node is that node after its disk was wiped: it gets a new number, and the
-/// same command permanently removes the node that had the name. This is the old store's tombstone, should it ever
-/// return. The proposer must make sure that the old store is gone.
+/// A new store with the name of a registered node is that node after a disk wipe. It gets a new ID, and the same
+/// command permanently removes the node that had the name, which acts as a tombstone should the old store return. The
+/// proposer must ensure that the old store is gone.
 ///
 /// Fields: `name (u16 len) ‖ store id 16 ‖ public key 32 ‖ address (u16 len) ‖ zone (u16 len)`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RegisterNode {
-    /// Its configured name.
+    /// The node's configured name.
     pub name: String,
-    /// Its data directory's identity.
+    /// The ID of its data directory.
     pub store_id: StoreId,
     /// The public half of its Ed25519 key.
     pub public_key: [u8; 32],
@@ -88,7 +88,7 @@ impl MetadataCommand for RegisterNode {
 }
 
 impl RegisterNode {
-    /// The node's entity under the number `id`.
+    /// Returns the node's entity with the given ID.
     pub(super) fn entity(&self, id: NodeId) -> NodeEntity {
         NodeEntity {
             id,
@@ -101,13 +101,13 @@ impl RegisterNode {
         }
     }
 
-    /// True of a member that has this name.
+    /// True if `node` is a current member with the same name.
     fn replaces(&self, node: &NodeEntity) -> bool {
         node.name == self.name && node.state != NodeState::Removed
     }
 
-    /// A node is removed permanently only if every shard keeps a majority of voters that are not removed: a failed
-    /// node's disk may still come back until the node is replaced.
+    /// Rejects the replacement unless every shard keeps a quorum without the old node. Until a failed node is replaced,
+    /// its disk may still come back.
     fn check_majorities(&self, nodes: &[NodeEntity], draft: &Draft<'_>) -> Result<(), PlanError> {
         let Some(old) = nodes.iter().find(|node| self.replaces(node)) else { return Ok(()) };
         let is_there = |id: NodeId| {
@@ -149,25 +149,25 @@ fn check_address(text: &str) -> Result<(), InvalidInput> {
     if printable { Ok(()) } else { Err(InvalidInput::BadName { field }) }
 }
 
-/// What an operator wants of a node.
+/// The state that an operator requests for a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum NodeIntent {
-    /// It serves and may get replicas.
+    /// The node is active and may receive replicas.
     Stay = 1,
-    /// It stays a member, but its replicas go to other nodes.
+    /// The node stays a member, but its replicas move to other nodes.
     Drain = 2,
-    /// Its replicas go to other nodes, and then it leaves for good.
+    /// The node's replicas move to other nodes, and then it is permanently removed.
     Decommission = 3,
 }
 
-/// Says which nodes stay in the cluster, which are to be emptied, and which leave for good: all at once or none.
-/// Whether each shard finds other places is not decided here: only the proposer knows which nodes are there.
+/// Atomically marks a set of nodes as active, draining or being decommissioned. It does not check that their replicas
+/// can be placed elsewhere, because only the proposer knows which nodes are reachable.
 ///
 /// Fields: `intent u8 ‖ node count u16 ‖ node numbers u64`, strictly ascending.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetNodeState {
-    /// What is wanted.
+    /// The requested state.
     pub intent: NodeIntent,
     /// The nodes.
     pub nodes: BTreeSet<NodeId>,
@@ -222,8 +222,8 @@ impl MetadataCommand for SetNodeState {
     }
 }
 
-/// Removes a decommissioned node that has nothing left on it. The proposer waits until the node has destroyed its
-/// copies, unless it is gone for good.
+/// Removes a decommissioned node that has no replicas left. The proposer waits until the node has destroyed its data,
+/// unless the node is permanently lost.
 ///
 /// Fields: `node u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -259,8 +259,8 @@ impl MetadataCommand for RetireNode {
 /// Raises the cluster's feature level, which enables new rules for log entries. Never above what every node supports,
 /// except removed ones: an entry of an unsupported level stops a node's replicas.
 ///
-/// The command lists the nodes that support the level, because `_system` does not store what each node supports. A node
-/// that registers after the proposer has asked all nodes is missing from the list, and the command is refused.
+/// The command lists the nodes that support the level, because `_system` does not store that. A node that registers
+/// after the proposer has queried all nodes is missing from the list, so the command is rejected.
 ///
 /// Fields: `level u8 ‖ node count u16 ‖ node numbers u64`, strictly ascending.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -290,7 +290,7 @@ impl MetadataCommand for RaiseFeatureLevel {
         let cluster: ClusterEntity = draft.expect(CLUSTER_KEY)?;
         let level = u32::from(self.level);
         if level <= cluster.feature_level {
-            // A repeated command, or a later one was applied first.
+            // A retry, or a later command was applied first.
             return Ok(SystemResult::FeatureLevelRaised { level: cluster.feature_level });
         }
         let mut members = draft.nodes()?;
@@ -303,7 +303,7 @@ impl MetadataCommand for RaiseFeatureLevel {
     }
 }
 
-/// Checks that a set names a node, and no more than a cluster has.
+/// Checks that the set is not empty and does not exceed the maximum cluster size.
 pub(super) fn check_nodes(
     field: &'static str,
     nodes: &BTreeSet<NodeId>,
@@ -324,7 +324,7 @@ pub(super) fn read_nodes(reader: &mut Reader<'_>) -> Result<BTreeSet<NodeId>, De
     let nodes = read_list(reader, field, limits, |reader| reader.u64("node").map(NodeId))?;
     match nodes.is_sorted_by(|one, next| one < next) {
         true => Ok(nodes.into_iter().collect()),
-        false => Err(DecodeError::Invalid { field: "node", rule: "must ascend" }),
+        false => Err(DecodeError::Invalid { field: "node", rule: "must be in strictly ascending order" }),
     }
 }
 
@@ -335,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_gets_the_next_number_and_keeps_it() {
+    fn register_assigns_next_id_and_is_idempotent() {
         run("found a b c                      => founded
              register d store=d               => node 4 created
              register e store=e               => node 5 created
@@ -348,16 +348,16 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_removed_whose_disk_a_shard_needs() {
+    fn register_rejects_replacement_that_would_lose_quorum() {
         run("found a b c                      => founded
              register c store=z               => node 4 created
-             register b store=y               => refused: without node 2 shard 0 would lose its majority for good; bring back a disk, or take another name
+             register b store=y               => refused: replacing node 2 would permanently cost shard 0 its quorum; restore a disk, or use a different node name
              register d store=y               => node 5 created
              get node/2                       => node 2 b b:1 Active");
     }
 
     #[test]
-    fn a_wiped_disk_is_a_new_node_and_the_old_store_never_comes_back() {
+    fn register_treats_wiped_disk_as_new_node_and_rejects_old_store() {
         run("found a b c                      => founded
              register c store=z               => node 4 created
              get node/3                       => node 3 c c:1 Removed
@@ -378,20 +378,20 @@ mod tests {
     #[test]
     fn stores_and_keys_belong_to_one_node() {
         run("found a b c                      => founded
-             register z store=b               => refused: the store is registered under another name, as node 2
+             register z store=b               => refused: the store is already registered as node 2 with a different name
              register z store=z key=c         => refused: the public key belongs to node 3
-             register a store=a key=z         => refused: node 1 is registered with another public key
+             register a store=a key=z         => refused: node 1 is registered with a different public key
              get sequence/node                => next 4");
     }
 
     #[test]
-    fn nothing_is_registered_before_the_cluster_is_founded() {
-        run("register a store=a => refused: the cluster is not founded yet");
+    fn register_is_rejected_before_bootstrap() {
+        run("register a store=a => refused: the cluster is not bootstrapped yet");
     }
 
     #[test]
-    fn nodes_are_drained_together_and_taken_back() {
-        run("drain 1           => refused: the cluster is not founded yet
+    fn drain_applies_to_several_nodes_and_is_reversible() {
+        run("drain 1           => refused: the cluster is not bootstrapped yet
              found a b c       => founded
              drain 2,3         => set
              get node/2        => node 2 b b:1 Draining
@@ -404,18 +404,18 @@ mod tests {
     }
 
     #[test]
-    fn one_node_always_stays_and_a_refusal_changes_none() {
+    fn drain_atomically_rejects_leaving_no_active_node() {
         run("found a b c         => founded
-             drain 1,2,3         => refused: no node would be left that takes replicas
+             drain 1,2,3         => refused: no active node would remain to hold replicas
              decommission 1,2    => set
-             drain 3             => refused: no node would be left that takes replicas
+             drain 3             => refused: no active node would remain to hold replicas
              get node/3          => node 3 c c:1 Active
              stay 2,9            => refused: node 9 does not exist
              get node/2          => node 2 b b:1 Draining");
     }
 
     #[test]
-    fn who_leaves_for_good_is_remembered_until_the_operator_says_otherwise() {
+    fn decommission_is_recorded_until_cancelled() {
         run("found a b c         => founded
              decommission 3      => set
              get decommission/3  => leaves
@@ -429,20 +429,20 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_never_comes_back() {
+    fn removed_node_cannot_be_reactivated() {
         run("found a b c          => founded
              register c store=z   => node 4 created
              stay 3               => refused: node 3 was removed from the cluster");
     }
 
     #[test]
-    fn only_an_empty_node_that_was_decommissioned_is_removed() {
+    fn retire_requires_empty_decommissioned_node() {
         run("found a b c          => founded
              register d store=d   => node 4 created
-             retire 4             => refused: node 4 is not to leave the cluster
+             retire 4             => refused: node 4 is not being decommissioned
              retire 9             => refused: node 9 does not exist
              decommission 3,4     => set
-             retire 3             => refused: shard 0 has a replica on node 3 already
+             retire 3             => refused: shard 0 already has a replica on node 3
              retire 4             => retired 4
              get node/4           => node 4 d d:1 Removed
              keys decommission/   => decommission/3
@@ -452,8 +452,8 @@ mod tests {
     }
 
     #[test]
-    fn the_level_rises_once_every_node_knows_it() {
-        run("raise 3 1            => refused: the cluster is not founded yet
+    fn feature_level_rises_once_all_nodes_support_it() {
+        run("raise 3 1            => refused: the cluster is not bootstrapped yet
              found a b c          => founded
              raise 3 1,3          => refused: node 2 has not confirmed that it supports feature level 3
              raise 3 1,2,3        => level 3
@@ -467,14 +467,14 @@ mod tests {
     }
 
     #[test]
-    fn removed_nodes_need_not_know_it() {
+    fn feature_level_ignores_removed_nodes() {
         run("found a b c          => founded
              register c store=z   => node 4 created
              raise 3 1,2,4        => level 3");
     }
 
     #[test]
-    fn no_more_nodes_are_named_than_a_cluster_has() {
+    fn node_list_is_bounded_by_cluster_size() {
         let command = |count: usize| {
             let known_by = (1..=count as u64).map(NodeId).collect();
             SystemCommand::RaiseFeatureLevel(RaiseFeatureLevel { level: 3, known_by }).encode()
@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_ascend() {
+    fn node_list_must_be_sorted() {
         let decode = |nodes: [u8; 2]| {
             let node = |number: u8| [[0; 7].as_slice(), &[number]].concat();
             SystemCommand::decode(&[vec![13, 3, 0, 2], node(nodes[0]), node(nodes[1])].concat())

@@ -1,8 +1,8 @@
-//! Recovery of shards that lost their majority.
+//! Recovery of shards that permanently lost their quorum.
 //!
-//! Owns the commands that begin and end it, their effect and tests. Must never touch a shard that keeps a majority, nor
-//! choose a replica: only the proposer knows which of them has most. Nor may it change the epoch of a vault twice for
-//! one recovery.
+//! `RecoverQuorum` reduces each such shard to one surviving replica, and `ReopenVaults` then advances its vaults' log
+//! epochs, once per recovery. Shards that still have a quorum are not touched. The proposer chooses the survivor,
+//! because only it knows which replica is most up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,29 +23,29 @@ use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increme
 use super::trust_bundles::{NS_PER_SECOND, put_next_bundle};
 use crate::entry::ELASTIC_LEVEL;
 
-/// Most shards that go on with one replica at once: all of a large cluster.
+/// Maximum number of shards recovered by one command; enough for all shards of a large cluster.
 const KEEPERS_MAX: usize = 10_000;
 const KEEPER_LEN: usize = 24;
 
-/// The replica with which a shard goes on.
+/// The surviving replica from which a shard is recovered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Keeper {
-    /// The epoch of the shard's entity when the replica was chosen. Under any other one the command is refused.
+    /// The shard's epoch when the replica was chosen. The command is rejected if it has changed.
     pub epoch: u64,
     /// The replica.
     pub replica_id: ReplicaId,
 }
 
-/// Gives up nodes that are lost for good, and lets each shard that loses its majority with them go on with one of its
-/// replicas. All of it happens at once, so that no lost replica can come back to a shard that goes on without it.
+/// Removes permanently lost nodes, and reduces each shard that thereby loses its quorum to one surviving replica. This
+/// is atomic, so that no lost replica can rejoin a shard that has continued without it.
 ///
 /// Fields: `node count u16 ‖ node numbers u64`, strictly ascending, `‖ keeper count u16 ‖ (shard u64 ‖ epoch u64 ‖
 /// replica ID u64)`, strictly ascending by shard, `‖ log epoch of _system u64`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecoverQuorum {
-    /// The nodes that are lost for good.
+    /// The permanently lost nodes.
     pub nodes: BTreeSet<NodeId>,
-    /// One for each shard without a majority.
+    /// The surviving replica of each shard that lost its quorum.
     pub keepers: BTreeMap<ShardId, Keeper>,
     /// The epoch of the log of `_system`, for the next trust bundle. Used if `_system` itself is among the shards.
     pub system_log_epoch: u64,
@@ -79,7 +79,7 @@ impl MetadataCommand for RecoverQuorum {
             Ok((shard, Keeper { epoch, replica_id: ReplicaId(reader.u64("replica id")?) }))
         })?;
         if !keepers.is_sorted_by(|(shard, _), (next, _)| shard < next) {
-            return Err(DecodeError::Invalid { field, rule: "must ascend" });
+            return Err(DecodeError::Invalid { field, rule: "must be in strictly ascending order" });
         }
         let keepers = keepers.into_iter().collect();
         Ok(RecoverQuorum { nodes, keepers, system_log_epoch: reader.u64("log epoch")? })
@@ -110,7 +110,7 @@ impl MetadataCommand for RecoverQuorum {
                 }
             }
         }
-        // Their nodes could confirm nothing any more, and one replica of each shard may be left on different nodes.
+        // The lost nodes can no longer confirm a release, and the two shards' survivors may be on different nodes.
         leave_all(|shard| self.keepers.contains_key(&shard), draft)?;
         Ok(SystemResult::NodeStateSet)
     }
@@ -147,20 +147,21 @@ impl RecoverQuorum {
         Ok(())
     }
 
-    /// Creates a trust bundle for which nobody vouches: the voters who could are lost. Clients need it from an
-    /// operator.
+    /// Creates a trust bundle without a signed link, because the voters that could sign it are lost. Clients must get
+    /// it from an operator.
     fn put_bundle(&self, entity: &ShardEntity, draft: &mut Draft<'_>) -> Result<(), SystemFault> {
         put_next_bundle(entity, draft)?;
         let mut bundle = draft.newest_bundle()?;
         bundle.system_log_epoch = self.system_log_epoch;
         draft.put_bytes(bundle_key(bundle.sequence), bundle.encode());
-        // Otherwise the members of `_system` could never change again: they wait for each link before.
+        // Store an empty link. Otherwise `_system`'s membership could never change again: each change waits for the
+        // last link.
         draft.put_bytes(bundle_link_key(bundle.sequence), Vec::new());
         Ok(())
     }
 }
 
-/// Refuses a replica with which the shard cannot go on.
+/// Rejects the command if the shard cannot be recovered from this replica.
 fn check_keeper(
     entity: &ShardEntity,
     keeper: Keeper,
@@ -177,7 +178,7 @@ fn check_keeper(
     refuse_if(needed > 1, SystemRefusal::TooFewVoters { shard, voters: 1, needed })
 }
 
-/// True if most voters of the shard are on members of the cluster, in both sets while it changes.
+/// True if a quorum of the shard's voters is on cluster members, in both sets of a joint configuration.
 fn has_majority(entity: &ShardEntity, members: &BTreeSet<NodeId>) -> bool {
     let count = |set: &Vec<NodeId>| set.iter().filter(|node| members.contains(node)).count();
     entity.voter_sets().iter().all(|set| count(set) > set.len() / 2)
@@ -196,13 +197,13 @@ fn next_log_epoch(draft: &Draft<'_>) -> Result<u64, SystemFault> {
     Ok((draft.time_ns / NS_PER_SECOND).max(increment(latest, "log epoch")?))
 }
 
-/// Most vaults of one command.
+/// Maximum number of vaults listed in one command.
 pub const REOPENED_VAULTS_MAX: usize = 256;
-/// Most lost vaults that one command begins anew. Each takes two of the operations that fit into a transaction.
+/// Maximum number of lost vaults that one command recreates. Each uses two of a transaction's operations.
 const LOST_VAULTS_PER_COMMAND_MAX: usize = 4_096;
 
-/// Gives vaults of a shard that lost its majority the next epoch of their logs, so that clients can tell the loss from
-/// a history that somebody rewrote. The last command ends the recovery.
+/// Advances the log epochs of a recovered shard's vaults, so that clients can distinguish the data loss from a
+/// rewritten history. The last command ends the recovery.
 ///
 /// Fields: `shard u64 ‖ is last u8 ‖ vault count u16 ‖ vaults 16`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -211,7 +212,8 @@ pub struct ReopenVaults {
     pub shard: ShardId,
     /// Vaults that the surviving replica has.
     pub vaults: Vec<VaultRef>,
-    /// There are no more of them. Vaults of the shard that were not named by now are lost whole, and begin anew.
+    /// This is the last batch. Vaults of the shard that have not been listed are entirely lost, and are recreated
+    /// empty.
     pub is_last: bool,
 }
 
@@ -241,7 +243,7 @@ impl MetadataCommand for ReopenVaults {
             // Sent twice, by a leader that did not receive the first result.
             return done;
         };
-        // A vault that it is to adopt would count as lost.
+        // A vault that the shard has yet to adopt would be counted as lost.
         let is_too_early = draft.is_handing_over(shard)? && self.is_last;
         refuse_if(is_too_early, SystemRefusal::ShardHandsOver { shard })?;
         let is_old =
@@ -255,7 +257,7 @@ impl MetadataCommand for ReopenVaults {
                 }
                 lost.len() < LOST_VAULTS_PER_COMMAND_MAX
             })?;
-            // Otherwise the recovery goes on, and the shard's leader repeats the command.
+            // Otherwise the recovery continues, and the shard's leader retries the command.
             if lost.len() < LOST_VAULTS_PER_COMMAND_MAX {
                 draft.delete(recovery_key(shard));
             }
@@ -274,7 +276,7 @@ impl MetadataCommand for ReopenVaults {
     }
 }
 
-/// Has the shard make the first block of a vault again.
+/// Resets a vault so that its shard creates a new genesis block.
 fn begin_anew(entity: &VaultEntity, log_epoch: u64, draft: &mut Draft<'_>) {
     let VaultEntity { vault, shard, owner_epoch, .. } = *entity;
     let state = VaultState::Creating;
@@ -290,7 +292,7 @@ mod tests {
     use super::super::script::{Script, TIME_NS, run};
     use super::*;
 
-    /// Nodes 2 and 3 have most replicas of shards 1 and 3.
+    /// Nodes 2 and 3 hold a quorum of shards 1 and 3.
     const FIVE: &str = "found a b c d e              => founded
                         shards 3 factor=3            => 3 shards, new: 1 2 3
                         get shard/1                  => shard 1 epoch 1: 1000@1 1001@2 1002@3
@@ -300,15 +302,15 @@ mod tests {
                         active 1/0 epoch=1           => active 1/0 epoch 1";
 
     #[test]
-    fn a_shard_without_a_majority_goes_on_with_the_named_replica_only() {
+    fn recovery_keeps_only_the_named_replica() {
         let epoch = TIME_NS / NS_PER_SECOND;
         Script::new(FIVE).run(&format!(
-            "recover 2,3                      => refused: shard 1 would have no majority of voters on members of the cluster
-             recover 2,3 1/1000@1             => refused: shard 3 would have no majority of voters on members of the cluster
+            "recover 2,3                      => refused: shard 1 would have no quorum on nodes that are cluster members
+             recover 2,3 1/1000@1             => refused: shard 3 would have no quorum on nodes that are cluster members
              recover 2,3 1/1001@1 3/1008@1    => refused: node 2 was removed from the cluster
              recover 2,3 1/1000@2 3/1008@1    => refused: shard 1 is at epoch 1
              recover 2,3 1/1008@1 3/1008@1    => refused: shard 1 has no replica 1008
-             recover 2 1/1000@1               => refused: shard 1 still has a majority
+             recover 2 1/1000@1               => refused: shard 1 still has a quorum
              recover 9                        => refused: node 9 does not exist
              get node/2                       => node 2 b b:1 Active
              recover 2,3 1/1000@1 3/1008@1    => set
@@ -326,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_loss_begins_a_later_log_epoch_although_the_first_recovery_has_not_ended() {
+    fn recovery_during_unfinished_recovery_uses_later_log_epoch() {
         let epoch = TIME_NS / NS_PER_SECOND;
         let next = epoch + 1;
         Script::new(FIVE).run(&format!(
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn vaults_of_an_undecided_hand_over_stay_with_their_shard() {
+    fn recovery_aborts_undecided_ownership_transfers() {
         run("found a b c d e                  => founded
              shards 1 factor=3                => 1 shards, new: 1
              namespace acme                   => namespace 1 on shard 1
@@ -353,19 +355,19 @@ mod tests {
              get handover/1                   => 1: 1 to 2: 1/0@1 Source
              get vault/1/0                    => vault 1/0 on 1 epoch 3 Active
              decide 1 id=1 heights=4          => stays on 1, nothing changed
-             reopen 1 last                    => refused: shard 1 is handing vaults over
+             reopen 1 last                    => refused: shard 1 has an ownership transfer in progress
              end 1 id=1                       => hand-over 1 ended
              reopen 1 1/0                     => reopened 1
-             begin 1 2 1/0                    => refused: shard 1 lost its majority and is not in use again yet
+             begin 1 2 1/0                    => refused: shard 1 is still recovering from quorum loss
              reopen 1 last                    => reopened 1
              get vault/1/0                    => vault 1/0 on 1 epoch 3 Active log epoch 1700000000
-             begin 1 2 1/0                    => refused: shard 2 lost its majority and is not in use again yet
+             begin 1 2 1/0                    => refused: shard 2 is still recovering from quorum loss
              reopen 2 last                    => reopened 2
              begin 1 2 1/0                    => hand-over 2");
     }
 
     #[test]
-    fn the_record_of_a_recovery_goes_with_its_shard() {
+    fn recovery_record_is_removed_with_its_shard() {
         Script::new(FIVE).run(
             "recover 2,3 1/1000@1 3/1008@1  => set
              keys recovery/                 => recovery/1 recovery/3
@@ -375,18 +377,18 @@ mod tests {
     }
 
     #[test]
-    fn the_directory_gets_a_trust_bundle_that_nobody_vouches_for() {
+    fn recovery_of_system_shard_creates_unlinked_trust_bundle() {
         run("found a b c                  => founded
              recover 2,3 0/1@1 log=7      => set
              get shard/0                  => shard 0 epoch 2: 1@1(new,added)
              get bundle/2                 => bundle 2: a@1
              get bundle-link/2            =>
              keys recovery/               =>
-             change 0 epoch=2 add=1       => refused: shard 0 has a replica on node 1 already");
+             change 0 epoch=2 add=1       => refused: shard 0 already has a replica on node 1");
     }
 
     #[test]
-    fn a_fixed_number_of_signatures_is_never_lowered() {
+    fn recovery_never_lowers_fixed_threshold() {
         let mut script = Script::new("found a b c => founded");
         let bundle = script.value("bundle/1").expect("the first one").clone();
         let mut bundle = ledger_proof::TrustBundle::decode(&bundle).expect("a bundle");
@@ -415,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn recovery_that_exceeds_a_transaction_is_refused() {
+    fn recovery_that_exceeds_a_transaction_is_rejected() {
         let mut script = Script::new("found a b c => founded");
         let replicas =
             |first| (1..=3).map(move |n| ShardReplica::founding(NodeId(n), ReplicaId(first + n)));
@@ -427,12 +429,12 @@ mod tests {
             keepers.push_str(&format!(" {id}/{}@1", 10 * id + 1));
         }
         script.run(&format!(
-            "recover 2,3 {keepers} => refused: the command would change more than 10000 entities, which is the limit"
+            "recover 2,3 {keepers} => refused: the command would change too many entities (limit 10000)"
         ));
     }
 
     #[test]
-    fn vaults_get_the_next_epoch_and_lost_ones_begin_anew() {
+    fn reopen_advances_log_epochs_and_recreates_lost_vaults() {
         let epoch = TIME_NS / NS_PER_SECOND;
         Script::new(
             "found a b c d e                  => founded

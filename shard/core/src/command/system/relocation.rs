@@ -1,11 +1,11 @@
-//! Relocations: vaults go to a shard on other nodes, by way of a transit shard made for them.
+//! Relocation: moves vaults to a shard on other nodes, via a temporary transit shard.
 //!
-//! Owns the record, the commands that begin and end one, the next step, and what other commands ask of the record. It
-//! and the other entities of `_system` are all that the step follows from, so a new leader of `_system` goes on where
-//! another stopped. Must never change a vault: the hand-overs do, one after the other.
+//! The transit shard is created on the source's nodes and takes ownership of the vaults there. Its replicas then move
+//! to the target's nodes, where it transfers ownership to the target. Vaults are changed only by these two ownership
+//! transfers.
 //!
-//! The transit shard begins on the nodes of the source and gets the vaults there. Then its replicas move to the nodes
-//! of the target, and it hands the vaults over.
+//! The next step is a function of the relocation record and the other entities of `_system`, so a new leader of
+//! `_system` resumes where the previous one stopped.
 
 use ledger_proof::encoding::{DecodeError, Reader, Writer};
 use ledger_proof::system_entity::{ShardEntity, SystemEntity, VaultEntity, shard_key, vault_key};
@@ -23,7 +23,7 @@ use crate::entry::ELASTIC_LEVEL;
 
 /// Prefix of the records' keys.
 pub const RELOCATION_PREFIX: &str = "relocation/";
-/// Most relocations at a time. Each has a shard of its own.
+/// Maximum number of concurrent relocations. Each has its own transit shard.
 pub const RELOCATIONS_MAX: usize = 32;
 
 /// Key of the record of a transit shard.
@@ -34,26 +34,26 @@ pub fn relocation_key(transit: ShardId) -> String {
 /// A relocation in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RelocationEntity {
-    /// The shard that was made for it.
+    /// The transit shard.
     pub transit: ShardId,
-    /// The shard that had the vaults when it began.
+    /// The shard that owned the vaults when the relocation began.
     pub source: ShardId,
-    /// The shard that is to get them.
+    /// The target shard.
     pub target: ShardId,
-    /// The longest expected pause of a hand-over at which to begin it, in milliseconds.
+    /// An ownership transfer begins only if its expected pause is at most this many milliseconds.
     pub pause_max_ms: u32,
-    /// The vaults, ascending. They stay together.
+    /// The vaults, in ascending order. They move together.
     pub vaults: Vec<VaultRef>,
 }
 
-/// What a relocation needs next.
+/// The next step of a relocation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RelocationStep {
-    /// This hand-over. It is refused while another one of its shards goes on.
+    /// Begin this ownership transfer. It is rejected while either shard takes part in another.
     HandOver(BeginHandOver),
-    /// The replicas of the transit shard are not where they belong, or members change. The planner sees to that.
+    /// Wait for the planner: the transit shard's replicas are not in place yet, or a membership change is in progress.
     Placement,
-    /// Nothing but its end.
+    /// End the relocation.
     End,
 }
 
@@ -64,7 +64,7 @@ impl RelocationEntity {
         Ok(if waiting.is_empty() { self.target } else { self.source })
     }
 
-    /// What is to be done next.
+    /// Returns the next step.
     pub fn next_step(&self, view: &dyn EntityView) -> Result<RelocationStep, SystemFault> {
         let (draft, neighbor) = (Draft::new(view, 0), self.neighbor(view)?);
         let (source, target) = match neighbor == self.source {
@@ -86,7 +86,7 @@ impl RelocationEntity {
         })
     }
 
-    /// Those of its vaults that belong to the shard.
+    /// Returns the relocation's vaults that the shard currently owns.
     pub(super) fn vaults_of(
         &self,
         shard: ShardId,
@@ -101,7 +101,7 @@ impl RelocationEntity {
         Ok(vaults)
     }
 
-    /// True if the hand-over is one of its two.
+    /// True if this is one of the relocation's two ownership transfers.
     fn has_hand_over(&self, source: ShardId, target: ShardId) -> bool {
         [(self.source, self.transit), (self.transit, self.target)].contains(&(source, target))
     }
@@ -134,12 +134,12 @@ impl Draft<'_> {
         self.list(RELOCATION_PREFIX)
     }
 
-    /// True if the shard was made for a relocation in progress. It gets no other vaults.
+    /// True if the shard is the transit shard of a relocation in progress. It receives no other vaults.
     pub(super) fn is_transit(&self, shard: ShardId) -> Result<bool, SystemFault> {
         Ok(self.get_bytes(&relocation_key(shard))?.is_some())
     }
 
-    /// Refuses a hand-over that a relocation does not ask for and that has one of its vaults, or its shard.
+    /// Rejects an ownership transfer that involves a relocation's vaults or transit shard but is not one of its steps.
     pub(super) fn check_relocations(&self, hand_over: &BeginHandOver) -> Result<(), PlanError> {
         let BeginHandOver { source, target, ref vaults } = *hand_over;
         for relocation in self.relocations()? {
@@ -159,16 +159,16 @@ impl Draft<'_> {
     }
 }
 
-/// Records that vaults are to go to a shard on other nodes, and creates their transit shard.
+/// Begins a relocation of vaults to a shard on other nodes, and creates the transit shard.
 ///
 /// Fields: `source u64 ‖ target u64 ‖ longest pause u32 ‖ vault count u16 ‖ vaults 16`, strictly ascending.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BeginRelocation {
-    /// The shard that has the vaults.
+    /// The source shard.
     pub source: ShardId,
-    /// The shard that is to get them.
+    /// The target shard.
     pub target: ShardId,
-    /// The longest expected pause of a hand-over at which to begin it, in milliseconds.
+    /// An ownership transfer begins only if its expected pause is at most this many milliseconds.
     pub pause_max_ms: u32,
     /// The vaults, strictly ascending.
     pub vaults: Vec<VaultRef>,
@@ -225,7 +225,7 @@ impl MetadataCommand for BeginRelocation {
 }
 
 impl BeginRelocation {
-    /// Refuses a target that cannot get these vaults, and vaults that cannot move.
+    /// Rejects the command if the target cannot receive the vaults, or if they cannot move.
     fn check_possible(&self, draft: &Draft<'_>) -> Result<(), PlanError> {
         let target = self.target;
         settled_shard(target, draft)?;
@@ -239,13 +239,13 @@ impl BeginRelocation {
     }
 }
 
-/// Ends a relocation where the vaults are. The transit shard goes with the record if no vault is left in it; otherwise
-/// it is a data shard like any other from then on. As for [`CloseShard`], the command is repeated in a large cluster.
+/// Ends a relocation, leaving the vaults on their current shard. An empty transit shard is removed with the record;
+/// otherwise it becomes a regular data shard. Like [`CloseShard`], the command must be repeated in a large cluster.
 ///
 /// Fields: `transit u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EndRelocation {
-    /// The shard that was made for it.
+    /// The transit shard.
     pub transit: ShardId,
 }
 

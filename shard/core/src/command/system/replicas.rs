@@ -1,6 +1,6 @@
-//! Commands that change the members of a shard.
+//! Membership change commands: add, remove and replace a shard's replicas.
 //!
-//! Owns their encoding and effect. Must never choose nodes, nor remove a replica without leaving its tombstone.
+//! The proposer chooses the nodes. Every removed replica leaves a tombstone.
 
 use ledger_proof::encoding::{DecodeError, Reader, Writer};
 use ledger_proof::system_entity::{
@@ -16,20 +16,20 @@ use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increme
 use super::trust_bundles::put_next_bundle;
 use crate::entry::ELASTIC_LEVEL;
 
-/// Adds, removes or exchanges any number of a shard's replicas. The shard itself follows the entity, and
-/// [`FinishChange`] ends the change.
+/// Adds, removes or replaces any number of a shard's replicas. The shard reconfigures itself to match the entity, and
+/// [`FinishChange`] completes the change.
 ///
 /// Fields: `shard u64 ‖ epoch u64 ‖ count u16 ‖ node u64… ‖ count u16 ‖ replica ID u64…`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeReplicas {
     /// The shard.
     pub shard: ShardId,
-    /// The epoch of the shard's entity that the change was planned for. Under any other one it is refused.
+    /// The shard epoch that the change was planned for. The command is rejected if the epoch has changed.
     pub epoch: u64,
     /// The nodes that get a replica: active, and without one of this shard.
     pub add: Vec<NodeId>,
-    /// The replicas to remove. While the shard changes, at least one, and only those that are being added: they are
-    /// given up, and `add` may name other nodes in their place.
+    /// The replicas to remove. During a membership change, this must be a non-empty subset of the replicas being added:
+    /// they are abandoned, and `add` may name replacement nodes.
     pub remove: Vec<ReplicaId>,
 }
 
@@ -102,21 +102,21 @@ impl ChangeReplicas {
             if is_changing && (replica.in_old_set || !replica.in_new_set) {
                 return Err(SystemRefusal::ShardChanging { shard });
             }
-            // One that is given up may have got its vote by now. So it stays listed, in neither set, until the change
-            // ends.
+            // An abandoned replica may already have been promoted to voter, so it stays listed, in neither set, until
+            // the change completes.
             replica.in_new_set = false;
         }
         Ok(())
     }
 }
 
-/// Refuses a change that was planned for another epoch of the shard's entity.
+/// Rejects a change that was planned for a different shard epoch.
 pub(super) fn check_epoch(entity: &ShardEntity, epoch: u64) -> Result<(), PlanError> {
     let (shard, current) = (entity.id, entity.epoch);
     refuse_if(current != epoch, SystemRefusal::OtherShardEpoch { shard, current })
 }
 
-/// Refuses a node that cannot get a replica of the shard.
+/// Rejects a node that cannot receive a replica of the shard.
 fn check_node(
     entity: &ShardEntity,
     node: NodeId,
@@ -130,7 +130,7 @@ fn check_node(
     refuse_if(!has_room, SystemRefusal::ShardFull { shard })
 }
 
-/// Adds a replica that does not vote yet.
+/// Adds a replica as a learner.
 fn add_to(
     entity: &mut ShardEntity,
     node: NodeId,
@@ -149,7 +149,7 @@ fn add_to(
     Ok(replica_id)
 }
 
-/// Stores a shard that is to get other voters, with the next trust bundle if it is `_system`. Returns its new epoch.
+/// Stores a shard whose voters are changing, plus the next trust bundle if it is `_system`. Returns its new epoch.
 fn put_changing(mut entity: ShardEntity, draft: &mut Draft<'_>) -> Result<u64, SystemFault> {
     entity.epoch = increment(entity.epoch, "shard epoch")?;
     if entity.id == ShardId::SYSTEM {
@@ -159,15 +159,15 @@ fn put_changing(mut entity: ShardEntity, draft: &mut Draft<'_>) -> Result<u64, S
     Ok(entity.epoch)
 }
 
-/// Refuses new voters that the shard cannot have.
+/// Rejects an invalid new voter set.
 fn check_voters(entity: &ShardEntity, draft: &Draft<'_>) -> Result<(), PlanError> {
     let shard = entity.id;
     let new: Vec<&ShardReplica> = entity.replicas.iter().filter(|one| one.in_new_set).collect();
     let needed = draft.newest_bundle()?.required(new.len()) as u64;
     let voters = new.len() as u64;
     refuse_if(voters < needed, SystemRefusal::TooFewVoters { shard, voters, needed })?;
-    // The voters of the newest trust bundle vouch for the next. The leader that collects their signatures must count
-    // under both.
+    // The voters of the newest trust bundle sign the next one. The leader that collects their signatures must be a
+    // voter in both.
     let is_replaced = shard == ShardId::SYSTEM && !new.iter().any(|one| one.in_old_set);
     refuse_if(is_replaced, SystemRefusal::NoVoterStays { shard })?;
     let mut members = 0_usize;
@@ -203,7 +203,7 @@ impl MetadataCommand for FinishChange {
         let mut entity = draft.shard(shard)?;
         let is_changing = entity.is_changing();
         if !is_changing && self.epoch.checked_add(1) == Some(entity.epoch) {
-            // Sent twice, by a leader that did not receive the first result.
+            // A retry by a leader that did not receive the first result.
             return Ok(SystemResult::ReplicasChanged { shard, epoch: entity.epoch });
         }
         check_epoch(&entity, self.epoch)?;
@@ -224,11 +224,11 @@ impl MetadataCommand for FinishChange {
     }
 }
 
-/// Most tombstones that one command removes.
+/// Maximum number of tombstones that one command removes.
 pub const TOMBSTONES_PER_COMMAND_MAX: usize = 1024;
 
-/// Forgets removed replicas whose node has deleted them: until then only the tombstone makes it do so. Those that do
-/// not exist, or belong to another node, are skipped.
+/// Removes the tombstones of replicas that their node has deleted. Until then, the tombstone is what tells the node to
+/// delete the replica. Tombstones that do not exist or belong to another node are skipped.
 ///
 /// Fields: `node u64 ‖ count u16 ‖ (shard u64 ‖ replica ID u64)…`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -292,8 +292,8 @@ pub(super) fn bury(
     Ok(())
 }
 
-/// Replaces a replica with one on another node. Only earlier builds proposed it; it stays for their logs, and
-/// [`ChangeReplicas`] took its place.
+/// Replaces a replica with one on another node. Superseded by [`ChangeReplicas`], and kept to apply the logs of earlier
+/// builds.
 ///
 /// Fields: `shard u64 ‖ old replica_id u64 ‖ node u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -337,8 +337,8 @@ impl MetadataCommand for ReplaceReplica {
     }
 }
 
-/// Records that the shard has switched to its new voters. Only earlier builds proposed it; it stays for their logs, and
-/// [`FinishChange`] took its place.
+/// Records that the shard has switched to its new voters. Superseded by [`FinishChange`], and kept to apply the logs of
+/// earlier builds.
 ///
 /// Fields: `shard u64 ‖ old replica_id u64 ‖ epoch u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -362,7 +362,7 @@ impl MetadataCommand for FinishReplacement {
         else {
             let is_gone = draft.get::<TombstoneEntity>(&tombstone_key(shard, old))?.is_some();
             refuse_if(!is_gone, SystemRefusal::NoSuchReplica { shard, replica_id: old })?;
-            // Sent twice, by a leader that did not receive the first result.
+            // A retry by a leader that did not receive the first result.
             return Ok(SystemResult::ReplacementFinished { shard, epoch: entity.epoch });
         };
         check_epoch(&entity, epoch)?;

@@ -1,7 +1,7 @@
-//! `RestoreVault`: gives a vault of a snapshot its place in the metadata.
+//! `RestoreVault`: registers a vault from a snapshot in the metadata and assigns its log epoch.
 //!
-//! Owns the command's encoding, effect and tests, and the log epoch of a restored vault. Must never touch a vault that
-//! exists, nor leave an id free that the snapshot's cluster has used.
+//! An existing vault is never overwritten. The ID counters are advanced, so that IDs used by the snapshot's cluster are
+//! not assigned again.
 
 use ledger_proof::system_entity::{
     NamespaceEntity, NamespaceNameEntity, NamespaceState, RecoveryEntity, SequenceEntity,
@@ -19,7 +19,7 @@ use super::trust_bundles::NS_PER_SECOND;
 use super::vaults::{Retention, place};
 use crate::entry::ELASTIC_LEVEL;
 
-/// The highest number at which a restore may make a counter continue: a wrong request must leave ids to assign.
+/// The highest value to which a restore may advance a counter, so that a bad request cannot exhaust the IDs.
 const NEXT_ID_MAX: u64 = PUBLIC_ID_MAX / 2;
 
 /// Assigns a shard to a vault of a snapshot, under the id that it had; its blocks follow. Vault 0 comes first, and
@@ -39,7 +39,7 @@ pub struct RestoreVault {
     pub log_epoch: u64,
     /// The lowest namespace id that the snapshot's cluster had not used.
     pub next_namespace: u64,
-    /// The same for vaults of this namespace.
+    /// The lowest vault ID of this namespace that the snapshot's cluster had not used.
     pub next_vault: u64,
 }
 
@@ -78,13 +78,13 @@ impl MetadataCommand for RestoreVault {
         refuse_if(self.log_epoch > draft.time_ns, too_high)?;
         self.see_to_namespace(draft)?;
         place(vault, None, self.retention, draft)?;
-        // Two restores of one snapshot must not share an epoch: their logs go on differently.
+        // Two restores of one snapshot must not share an epoch, because their logs diverge.
         let entity: VaultEntity = draft.expect(&vault_key(vault))?;
         let recovery = draft.get::<RecoveryEntity>(&recovery_key(entity.shard))?;
-        // Nor one with vaults that a recovery of the shard opens by itself.
+        // The epoch must also differ from the one that an ongoing recovery of the shard assigns to its vaults.
         let latest = recovery.map_or(0, |recovery| recovery.log_epoch).max(self.log_epoch);
         let log_epoch = (draft.time_ns / NS_PER_SECOND).max(increment(latest, "log epoch")?);
-        // Its shard makes no first block of its own, so nothing is pending.
+        // The genesis block comes from the snapshot, so no creation is pending.
         draft.delete(pending_key(vault));
         let entity = VaultEntity { state: VaultState::Active, log_epoch, ..entity };
         draft.put(vault_key(vault), &entity);
@@ -116,7 +116,7 @@ impl RestoreVault {
     }
 }
 
-/// Makes a counter continue at this number, or later.
+/// Advances a counter to at least `next`.
 fn raise(draft: &mut Draft<'_>, counter: &str, next: u64) -> Result<(), SystemFault> {
     let key = sequence_key(counter);
     let current: SequenceEntity = draft.expect(&key)?;
@@ -133,7 +133,7 @@ mod tests {
                               shards 2 factor=1  => 2 shards, new: 1 2";
 
     #[test]
-    fn a_vault_gets_its_ids_back_and_a_later_log_epoch() {
+    fn restore_keeps_ids_and_assigns_later_log_epoch() {
         let mut script = Script::new(TWO_SHARDS);
         let epoch = TIME_NS / NS_PER_SECOND;
         script.run(&format!(
@@ -154,22 +154,22 @@ mod tests {
     fn restore_rejects_log_epoch_that_would_exhaust_those_of_other_vaults() {
         let (next, max) = (TIME_NS + 1, PUBLIC_ID_MAX);
         Script::new(TWO_SHARDS).run(&format!(
-            "restore 7/0 acme epoch={max} => refused: log epoch {max} is higher than any that a cluster can have assigned by now
+            "restore 7/0 acme epoch={max} => refused: log epoch {max} exceeds the highest epoch that a cluster could have assigned
              restore 7/0 acme epoch={TIME_NS} => restore 7/0 log epoch {next} created"
         ));
     }
 
     #[test]
-    fn nothing_that_exists_is_restored_over() {
+    fn restore_never_overwrites_existing_vault_or_namespace() {
         run("found a                  => founded
              restore 1/0 acme         => refused: there is no data shard yet
              shards 1 factor=1        => 1 shards, new: 1
              namespace acme           => namespace 1 on shard 1
-             restore 1/0 acme         => refused: vault 1/0 exists already
+             restore 1/0 acme         => refused: vault 1/0 already exists
              active 1/0 epoch=1       => active 1/0 epoch 1
-             restore 1/0 acme         => refused: vault 1/0 exists already
-             restore 2/0 acme         => refused: the name belongs to namespace 1
-             restore 1/5 other        => refused: namespace 1 exists under another name
+             restore 1/0 acme         => refused: vault 1/0 already exists
+             restore 2/0 acme         => refused: the name is already used by namespace 1
+             restore 1/5 other        => refused: namespace 1 already exists with a different name
              delete-namespace 1       => namespace 1 deleted
              restore 1/0 acme         => refused: vault 1/0 is deleted
              restore 1/5 acme         => refused: namespace 1 is deleted");

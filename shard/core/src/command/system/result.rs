@@ -1,6 +1,6 @@
-//! Results of `_system` commands: what they did, why they change nothing, and the faults that stop a replica.
+//! Results of `_system` commands: successes, rejections, and fatal errors that stop a replica.
 //!
-//! Owns the types. Must never hold text that a replica generates, except in a fault.
+//! Results and rejections are identical on every replica, so only fatal errors may contain locally generated text.
 
 use ledger_proof::ReadFault;
 use ledger_proof::encoding::DecodeError;
@@ -48,7 +48,7 @@ pub enum SystemResult {
     /// The vault is assigned to a shard, which waits for its blocks.
     VaultToRestore {
         vault: VaultRef,
-        /// The number in the origin of its log from now on.
+        /// The vault's new log epoch.
         log_epoch: u64,
         /// True if this command created it.
         created: bool,
@@ -73,7 +73,7 @@ pub enum SystemResult {
     ReplacementBegun { shard: ShardId, replica_id: ReplicaId, epoch: u64 },
     /// The shard has a single voter set again.
     ReplacementFinished { shard: ShardId, epoch: u64 },
-    /// The shard is to have other voters.
+    /// A membership change of the shard has begun.
     ReplicasChanging {
         shard: ShardId,
         epoch: u64,
@@ -82,13 +82,13 @@ pub enum SystemResult {
     },
     /// The shard has its new voters.
     ReplicasChanged { shard: ShardId, epoch: u64 },
-    /// The node has none of the named tombstones any more.
+    /// The listed tombstones of the node are removed.
     TombstonesRemoved { node: NodeId },
     /// The bundle link is stored, this one or an earlier one.
     BundleLinkStored { sequence: u64 },
     /// The cluster has this feature level, raised by this command or an earlier one.
     FeatureLevelRaised { level: u32 },
-    /// The nodes have the state that was asked for.
+    /// The nodes have the requested state.
     NodeStateSet,
     /// The node is removed, by this command or an earlier one.
     NodeRetired { node: NodeId },
@@ -96,7 +96,7 @@ pub enum SystemResult {
     ReplicationFactorSet { factor: u8 },
     /// A grant was set or removed.
     GrantsChanged,
-    /// From now on only grants count, or everybody may do everything.
+    /// Authorization is enabled or disabled.
     AccessModeSet { is_closed: bool },
     /// There is an empty shard on the same nodes.
     SiblingReady {
@@ -104,66 +104,66 @@ pub enum SystemResult {
         /// True if this command created it.
         created: bool,
     },
-    /// The hand-over is recorded, by this command or an earlier one.
+    /// The ownership transfer is recorded, by this command or an earlier one.
     HandOverBegun { id: u64 },
-    /// The vaults of the hand-over have their next owner, by this command or an earlier one.
+    /// The ownership transfer is decided, by this command or an earlier one.
     HandOverDecided {
         id: u64,
-        /// The shard that gets them.
+        /// The shard that now owns the vaults.
         owner: ShardId,
     },
-    /// The record of the hand-over is removed, by this command or an earlier one.
+    /// The record of the ownership transfer is removed, by this command or an earlier one.
     HandOverEnded { id: u64 },
-    /// No vault of the shard was found yet: the command is to be repeated.
+    /// The scan has found no vault of the shard so far. Repeat the command to continue it.
     ShardClosing { shard: ShardId },
     /// The relocation is recorded, by this command or an earlier one.
     RelocationBegun {
-        /// The shard that was made for it.
+        /// The transit shard.
         transit: ShardId,
     },
     /// The record of the relocation is removed, by this command or an earlier one.
     RelocationEnded {
-        /// The shard that was made for it.
+        /// The transit shard.
         transit: ShardId,
     },
     /// The shard is removed, by this command or an earlier one.
     ShardClosed { shard: ShardId },
     /// The vaults have their next log epoch, by this command or an earlier one.
     VaultsReopened { shard: ShardId },
-    /// Refused; nothing changed.
+    /// The command was rejected and changed nothing.
     Refused(SystemRefusal),
 }
 
-/// Why a `_system` command changes nothing. Codes and data only: the result is the same on every replica.
+/// Why a `_system` command is rejected. Contains only codes and data, so that it is the same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum SystemRefusal {
-    #[error("the cluster is not founded yet")]
+    #[error("the cluster is not bootstrapped yet")]
     NotBootstrapped,
-    #[error("cluster {cluster} was founded before")]
+    #[error("cluster {cluster} is already bootstrapped")]
     AlreadyBootstrapped { cluster: ClusterId },
     #[error(
-        "without node {node} shard {shard} would lose its majority for good; bring back a disk, or take \
-         another name"
+        "replacing node {node} would permanently cost shard {shard} its quorum; restore a disk, or use a \
+         different node name"
     )]
     MajorityAtRisk { node: NodeId, shard: ShardId },
-    #[error("the store is registered under another name, as node {node}")]
+    #[error("the store is already registered as node {node} with a different name")]
     StoreTaken { node: NodeId },
-    #[error("node {node} is registered with another public key")]
+    #[error("node {node} is registered with a different public key")]
     PublicKeyChanged { node: NodeId },
     #[error("the public key belongs to node {node}")]
     PublicKeyTaken { node: NodeId },
     #[error("node {node} was removed from the cluster")]
     NodeRemoved { node: NodeId },
-    #[error("no node can take a shard")]
+    #[error("no active node is available for a new shard")]
     NoNode,
     #[error("there is no data shard yet")]
     NoShard,
     #[error("shard {shard} is not a data shard of this cluster")]
     UnknownShard { shard: ShardId },
-    #[error("the name belongs to namespace {namespace}")]
+    #[error("the name is already used by namespace {namespace}")]
     NamespaceNameTaken { namespace: NamespaceId },
-    #[error("namespace {namespace} has another name")]
+    #[error("namespace {namespace} already exists with a different name")]
     NamespaceIdTaken { namespace: NamespaceId },
     #[error("namespace {namespace} does not exist")]
     UnknownNamespace { namespace: NamespaceId },
@@ -175,13 +175,13 @@ pub enum SystemRefusal {
     /// The vault is deleted or being deleted; its id is never used again.
     #[error("vault {vault} is deleted")]
     VaultDeleted { vault: VaultRef },
-    /// The vault awaits its first block and cannot be deleted before. Temporary.
-    #[error("vault {vault} is being made")]
+    /// The vault has no genesis block yet and cannot be deleted until it does. Retryable.
+    #[error("vault {vault} is still being created")]
     VaultCreating { vault: VaultRef },
-    #[error("namespace {namespace} exists under another name")]
+    #[error("namespace {namespace} already exists with a different name")]
     OtherNamespaceName { namespace: NamespaceId },
-    /// There is such a vault, and it does not come from a snapshot.
-    #[error("vault {vault} exists already")]
+    /// The vault exists and was not restored from a snapshot.
+    #[error("vault {vault} already exists")]
     VaultExists { vault: VaultRef },
     #[error("vault {vault} is not being deleted")]
     VaultStays { vault: VaultRef },
@@ -193,94 +193,94 @@ pub enum SystemRefusal {
     },
     #[error("vault {vault} is at owner epoch {current}")]
     OtherOwnerEpoch { vault: VaultRef, current: OwnerEpoch },
-    #[error("no id is left")]
+    #[error("all IDs are exhausted")]
     IdsExhausted,
     #[error("shard {shard} is not a shard of this cluster")]
     NoSuchShard { shard: ShardId },
     #[error("shard {shard} has no replica {replica_id}")]
     NoSuchReplica { shard: ShardId, replica_id: ReplicaId },
-    #[error("replica {replica_id} of shard {shard} is not leaving")]
+    #[error("replica {replica_id} of shard {shard} is not being removed")]
     ReplicaStays { shard: ShardId, replica_id: ReplicaId },
     #[error("shard {shard} is at epoch {current}")]
     OtherShardEpoch { shard: ShardId, current: u64 },
-    #[error("the members of shard {shard} are changing")]
+    #[error("shard {shard} has a membership change in progress")]
     ShardChanging { shard: ShardId },
-    #[error("the members of shard {shard} are not changing")]
+    #[error("shard {shard} has no membership change in progress")]
     ShardSettled { shard: ShardId },
     #[error("shard {shard} would have {voters} voters; it needs {needed}")]
     TooFewVoters { shard: ShardId, voters: u64, needed: u64 },
-    #[error("shard {shard} would have no majority of voters on members of the cluster")]
+    #[error("shard {shard} would have no quorum on nodes that are cluster members")]
     NoMajority { shard: ShardId },
-    #[error("shard {shard} still has a majority")]
+    #[error("shard {shard} still has a quorum")]
     MajorityAlive { shard: ShardId },
-    /// All voters of `_system` would leave at once, and nobody could vouch for the new ones.
+    /// All voters of `_system` would leave at once, so none could sign the next trust bundle.
     #[error("at least one voter of shard {shard} must stay")]
     NoVoterStays { shard: ShardId },
-    #[error("shard {shard} has no room for another replica")]
+    #[error("shard {shard} already has the maximum number of replicas")]
     ShardFull { shard: ShardId },
     #[error("node {node} does not exist")]
     UnknownNode { node: NodeId },
     /// The node is draining or removed.
-    #[error("node {node} takes no replicas")]
+    #[error("node {node} is draining or removed and cannot receive replicas")]
     NodeNotActive { node: NodeId },
-    #[error("shard {shard} has a replica on node {node} already")]
+    #[error("shard {shard} already has a replica on node {node}")]
     ReplicaExists { shard: ShardId, node: NodeId },
     #[error("node {node} has not confirmed that it supports feature level {level}")]
     UnknownFeatureLevel { node: NodeId, level: u32 },
-    /// The shard hands vaults over or gets some, which must end first. Temporary.
-    #[error("shard {shard} is handing vaults over")]
+    /// The shard takes part in an ownership transfer, which must finish first. Retryable.
+    #[error("shard {shard} has an ownership transfer in progress")]
     ShardHandsOver { shard: ShardId },
-    /// The shard lost its majority, and some of its vaults are still closed. Temporary.
-    #[error("shard {shard} lost its majority and is not in use again yet")]
+    /// The shard lost its quorum, and some of its vaults are still unavailable. Retryable.
+    #[error("shard {shard} is still recovering from quorum loss")]
     ShardRecovers { shard: ShardId },
-    #[error("shards {from} and {to} are not two shards on the same nodes")]
+    #[error("shards {from} and {to} must be distinct shards on the same nodes")]
     NotSiblings { from: ShardId, to: ShardId },
     #[error("vault {vault} belongs to shard {shard}")]
     VaultElsewhere { vault: VaultRef, shard: ShardId },
-    /// The vault's shard has not sealed it yet. Temporary.
+    /// The vault's shard has not sealed it yet. Retryable.
     #[error("vault {vault} is being deleted")]
     VaultDeleting { vault: VaultRef },
-    /// The vault gets another shard, which must end first. Temporary.
+    /// The vault is moving to another shard, which must finish first. Retryable.
     #[error("vault {vault} is moving to another shard")]
     VaultMoving { vault: VaultRef },
-    /// There is no such hand-over, or it has other vaults.
-    #[error("there is no hand-over {id}")]
+    /// There is no such ownership transfer, or it has different vaults.
+    #[error("no matching ownership transfer with ID {id}")]
     NoHandOver { id: u64 },
-    /// The vaults of the hand-over may have no owner yet.
-    #[error("hand-over {id} is not decided")]
+    /// The vaults of the transfer may have no owner yet.
+    #[error("ownership transfer {id} is not decided yet")]
     HandOverUndecided { id: u64 },
     #[error("shard {shard} still has vault {vault}")]
     ShardNotEmpty { shard: ShardId, vault: VaultRef },
     #[error("shard {shard} is the last data shard")]
     LastShard { shard: ShardId },
-    /// Vaults are on their way to other nodes, to this shard or by way of it. Temporary.
-    #[error("vaults are on their way to other nodes, and shard {shard} is needed for that")]
+    /// The shard is the target or the transit shard of a relocation. Retryable.
+    #[error("shard {shard} is reserved for a vault move in progress")]
     ShardRelocates { shard: ShardId },
-    #[error("the vaults belong to shard {shard} already")]
+    #[error("the vaults already belong to shard {shard}")]
     SameShard { shard: ShardId },
-    /// As many relocations are in progress as there can be. Temporary.
-    #[error("vaults are on their way to other nodes {max} times already, which is the limit")]
+    /// The maximum number of relocations is in progress. Retryable.
+    #[error("too many vault moves in progress (limit {max}); retry later")]
     TooManyRelocations { max: u64 },
     /// There is no such trust bundle, or it is the first, which nothing proves.
-    #[error("no trust bundle {sequence} needs a link")]
+    #[error("trust bundle {sequence} does not exist or needs no link")]
     UnknownBundle { sequence: u64 },
-    #[error("no node would be left that takes replicas")]
+    #[error("no active node would remain to hold replicas")]
     LastNode,
-    #[error("node {node} is not to leave the cluster")]
+    #[error("node {node} is not being decommissioned")]
     NodeStays { node: NodeId },
     #[error("there is no such grant")]
     NoGrant,
-    #[error("there are {max} grants already, which is the limit")]
+    #[error("too many grants (limit {max})")]
     TooManyGrants { max: u64 },
-    #[error("nobody could administer the closed cluster")]
+    #[error("authorization requires at least one permanent cluster-wide admin grant")]
     NoAdmin,
-    #[error("the command would change more than {max} entities, which is the limit")]
+    #[error("the command would change too many entities (limit {max})")]
     TooManyChanges { max: u64 },
-    #[error("log epoch {log_epoch} is higher than any that a cluster can have assigned by now")]
+    #[error("log epoch {log_epoch} exceeds the highest epoch that a cluster could have assigned")]
     LogEpochTooHigh { log_epoch: u64 },
 }
 
-/// Why a command cannot be planned. Fatal to the replica: either all others fail too, or this one is damaged.
+/// Why a command cannot be planned. Fatal to the replica: either all replicas fail, or this one is corrupt.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum SystemFault {
@@ -288,15 +288,15 @@ pub enum SystemFault {
     #[error(transparent)]
     Read(#[from] ReadFault),
     /// The body is not a command that this build knows.
-    #[error("directory command: {0}")]
+    #[error("failed to decode metadata command: {0}")]
     Command(#[from] DecodeError),
     /// A stored entity does not decode as its key requires.
-    #[error("directory entity {key}: {source}")]
+    #[error("invalid metadata entity {key}: {source}")]
     Entity { key: String, source: DecodeError },
-    #[error("directory entity {key} is missing")]
+    #[error("metadata entity {key} is missing")]
     Missing { key: String },
     /// No sequence of commands gets there, so the stored value is corrupt.
-    #[error("the {counter} in a directory entity is at its maximum")]
+    #[error("{counter} overflows in a metadata entity")]
     Overflow { counter: &'static str },
 }
 
@@ -308,7 +308,7 @@ pub(super) fn increment(value: u64, counter: &'static str) -> Result<u64, System
 /// Why the plan of a command ends early.
 #[derive(Debug, Error)]
 pub(super) enum PlanError {
-    /// The command changes nothing.
+    /// The command is rejected.
     #[error(transparent)]
     Refused(#[from] SystemRefusal),
     /// The replica must stop.
@@ -316,7 +316,7 @@ pub(super) enum PlanError {
     Fault(#[from] SystemFault),
 }
 
-/// Refuses a command if this is so.
+/// Rejects the command if the condition holds.
 pub(super) fn refuse_if(is_so: bool, refusal: SystemRefusal) -> Result<(), PlanError> {
     if is_so { Err(refusal.into()) } else { Ok(()) }
 }

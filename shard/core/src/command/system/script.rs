@@ -125,7 +125,7 @@ impl Script {
                 assert!(self.entities.remove(&key).is_some(), "only what is there is deleted");
                 key
             }
-            other => panic!("the directory never does this: {other:?}"),
+            other => panic!("metadata commands never produce this operation: {other:?}"),
         }
     }
 
@@ -208,7 +208,7 @@ impl Script {
                 let vaults = e.vaults.iter().map(|vault| format!(" {vault}")).collect::<String>();
                 format!("{} by {} to {}:{vaults}", e.source, e.transit, e.target)
             }),
-            _ => panic!("no words for {key}"),
+            _ => panic!("cannot format entity {key}"),
         }
     }
 
@@ -438,7 +438,7 @@ fn show<E: SystemEntity>(value: &[u8], words: impl Fn(E) -> String) -> String {
     words(E::decode(value).expect("entities are well formed"))
 }
 
-/// A replica as text; a founding voter of a shard without a membership change has no annotations.
+/// Formats a replica. An initial voter of a shard without a membership change has no annotations.
 fn show_replica(replica: &ShardReplica) -> String {
     let remarks = [
         ("old", replica.in_old_set),
@@ -545,7 +545,7 @@ fn answer(result: &SystemResult, unchanged: bool) -> String {
         SystemResult::AccessModeSet { is_closed: true } => format!("closed{suffix}"),
         SystemResult::AccessModeSet { .. } => format!("open{suffix}"),
         SystemResult::Refused(refusal) => {
-            assert!(unchanged, "a refusal leaves nothing behind");
+            assert!(unchanged, "a rejected command must not change anything");
             format!("refused: {refusal}")
         }
         _ => member_answer(result, suffix),
@@ -590,6 +590,6 @@ fn member_answer(result: &SystemResult, suffix: &str) -> String {
         }
         SystemResult::ShardClosed { shard } => format!("shard {shard} closed{suffix}"),
         SystemResult::VaultsReopened { shard } => format!("reopened {shard}{suffix}"),
-        _ => panic!("no words for {result:?}"),
+        _ => panic!("cannot format result {result:?}"),
     }
 }

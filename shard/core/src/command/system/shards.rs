@@ -1,7 +1,6 @@
-//! Commands that create and remove data shards.
+//! Commands that create and remove data shards, and the initial placement of a new shard's replicas.
 //!
-//! Owns their encoding, effect and tests, and the nodes of a new shard. Must never change the members of a shard that
-//! exists.
+//! These commands never change the membership of an existing shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +20,7 @@ use super::replicas::bury;
 use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, refuse_if};
 use crate::entry::ELASTIC_LEVEL;
 
-/// Most shards that one command creates; the result contains the current number, so the caller repeats it.
+/// Maximum number of shards that one command creates. The result has the current count, so the caller can repeat it.
 pub const SHARDS_PER_COMMAND_MAX: u64 = 1024;
 
 /// Creates data shards until the cluster has the requested number. Running it again changes nothing.
@@ -114,8 +113,8 @@ impl Placement {
     }
 }
 
-/// Creates a shard on the nodes of another one, so that vaults can be handed over without a copy. Never a second one
-/// while an empty one is left: a command whose answer was lost is repeated.
+/// Creates a shard on the same nodes as another, so that vaults can be transferred without copying. An existing empty
+/// sibling is reused, which makes retries idempotent.
 ///
 /// Fields: `shard u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -141,7 +140,7 @@ impl MetadataCommand for CreateSibling {
     }
 }
 
-/// A data shard. Refuses one whose members are changing.
+/// Returns a data shard, or rejects the command if its membership is changing.
 pub(super) fn settled_shard(shard: ShardId, draft: &Draft<'_>) -> Result<ShardEntity, PlanError> {
     let entity = draft.get::<ShardEntity>(&shard_key(shard))?;
     let entity = entity.filter(|_| shard != ShardId::SYSTEM);
@@ -157,7 +156,7 @@ pub(super) fn nodes_of(shard: &ShardEntity) -> Vec<NodeId> {
     nodes
 }
 
-/// Creates a shard on the nodes of another one. It does not count among those that get new vaults yet.
+/// Creates a shard on the same nodes as another. It is not yet eligible for new vaults.
 pub(super) fn create_beside(
     shard: &ShardEntity,
     draft: &mut Draft<'_>,
@@ -182,7 +181,7 @@ fn found_shard(nodes: &[NodeId], draft: &mut Draft<'_>) -> Result<ShardId, PlanE
     Ok(id)
 }
 
-/// Another shard on the same nodes that never had a vault since it was made, or has none left.
+/// Finds another shard on the same nodes that has no vaults.
 fn empty_sibling(shard: &ShardEntity, draft: &Draft<'_>) -> Result<Option<ShardId>, SystemFault> {
     let nodes = nodes_of(shard);
     for other in draft.list::<ShardEntity>("shard/")? {
@@ -201,12 +200,14 @@ fn empty_sibling(shard: &ShardEntity, draft: &Draft<'_>) -> Result<Option<ShardI
     Ok(None)
 }
 
-/// Most vaults that one command looks at.
+/// Maximum number of vaults that one command scans.
 pub(super) const VAULTS_PER_STEP: usize = 4_096;
 
-/// Removes a shard that has no vault left, not even a deleted one: their rows keep their ids from being used again.
-/// Only a tombstone lets a node remove a replica, so each replica gets one. The command never looks at all vaults at
-/// once, as nothing else is applied meanwhile: in a large cluster it is repeated until the shard is closed.
+/// Removes a shard that has no vaults left, not even deleted ones, whose rows prevent the reuse of their IDs. Each
+/// replica gets a tombstone, because nodes remove replicas only on a tombstone.
+///
+/// Each command scans a bounded number of vaults, since it blocks apply. In a large cluster it must be repeated until
+/// the shard is closed.
 ///
 /// Fields: `shard u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -225,7 +226,7 @@ impl MetadataCommand for CloseShard {
         refuse_if(shard == ShardId::SYSTEM, SystemRefusal::UnknownShard { shard })?;
         let shards: Vec<ShardEntity> = draft.list("shard/")?;
         let Some(entity) = shards.iter().find(|entity| entity.id == shard) else {
-            // Numbers are not used again, so it was closed before.
+            // Shard IDs are never reused, so a lower ID was closed earlier.
             let was_closed = shard.0 < draft.next_of(SHARD_SEQUENCE)?;
             refuse_if(!was_closed, SystemRefusal::UnknownShard { shard })?;
             return Ok(SystemResult::ShardClosed { shard });
@@ -253,14 +254,14 @@ impl MetadataCommand for CloseShard {
             bury(shard, replica, draft)?;
         }
         draft.remove_shard_load(shard)?;
-        // Nobody would end the recovery of a shard without a leader.
+        // A closed shard has no leader that could finish its recovery.
         draft.delete(recovery_key(shard));
         draft.delete(shard_key(shard));
         Ok(SystemResult::ShardClosed { shard })
     }
 }
 
-/// Sets how many replicas each data shard should have. Their members follow one by one.
+/// Sets the desired number of replicas per data shard. The shards are then reconfigured one by one.
 ///
 /// Fields: `factor u8`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -296,7 +297,7 @@ mod tests {
     use super::VAULTS_PER_STEP;
 
     #[test]
-    fn three_nodes_get_every_shard_and_a_repetition_changes_nothing() {
+    fn create_shards_is_idempotent() {
         run("found a b c        => founded
              shards 2 factor=3  => 2 shards, new: 1 2
              get shard/1        => shard 1 epoch 1: 1000@1 1001@2 1002@3
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn five_nodes_take_turns() {
+    fn create_shards_balances_replicas_across_nodes() {
         run("found a b c           => founded
              register d store=d    => node 4 created
              register e store=e    => node 5 created
@@ -322,14 +323,14 @@ mod tests {
     }
 
     #[test]
-    fn the_factor_is_capped_by_the_nodes() {
+    fn create_shards_caps_factor_at_node_count() {
         run("found a            => founded
              shards 1 factor=3  => 1 shards, new: 1
              get shard/1        => shard 1 epoch 1: 1000@1");
     }
 
     #[test]
-    fn replicas_of_a_shard_are_in_different_zones_if_they_can_be() {
+    fn create_shards_spreads_replicas_across_zones() {
         run("found a                    => founded
              register b store=b zone=x  => node 2 created
              register c store=c zone=x  => node 3 created
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn one_command_makes_a_bounded_number() {
+    fn create_shards_is_bounded_per_command() {
         run("found a               => founded
              shards 2000 factor=1  => 1024 shards, new: 1..1024
              shards 2000 factor=1  => 2000 shards, new: 1025..2000
@@ -350,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sibling_is_on_the_same_nodes_and_used_before_there_is_another() {
+    fn create_sibling_uses_same_nodes_and_reuses_empty_sibling() {
         run("found a b c        => founded
              shards 2 factor=2  => 2 shards, new: 1 2
              get shard/2        => shard 2 epoch 1: 1002@1 1003@3
@@ -363,11 +364,11 @@ mod tests {
              sibling 2          => shard 4 created
              sibling 0          => refused: shard 0 is not a data shard of this cluster
              replace 1 1000 node=3  => shard 1 epoch 2 takes in 1008
-             sibling 1          => refused: the members of shard 1 are changing");
+             sibling 1          => refused: shard 1 has a membership change in progress");
     }
 
     #[test]
-    fn an_empty_shard_is_removed_with_a_tombstone_for_each_replica() {
+    fn close_shard_leaves_a_tombstone_per_replica() {
         let mut script = Script::new(SIBLINGS);
         script.run(
             "close 1                  => refused: shard 1 still has vault 1/0
@@ -386,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_vaults_and_the_last_shard_stay() {
+    fn close_shard_rejects_last_shard_and_shard_with_deleted_vaults() {
         let mut script = Script::new(SIBLINGS);
         script.run(
             "delete-vault 1/2     => vault 1/2 deleted
@@ -403,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn one_command_looks_at_some_vaults_only() {
+    fn close_shard_scans_vaults_incrementally() {
         let mut script = Script::new(SIBLINGS);
         script.run("begin 1 3 1/0 1/2  => hand-over 1\ndecide 1 id=1 heights=1,1  => goes to 3");
         script.run("end 1 id=1  => hand-over 1 ended");
@@ -430,8 +431,8 @@ mod tests {
     }
 
     #[test]
-    fn it_takes_the_place_of_the_founding_setting() {
-        run("factor 5                        => refused: the cluster is not founded yet
+    fn replication_factor_replaces_bootstrap_setting() {
+        run("factor 5                        => refused: the cluster is not bootstrapped yet
              found a b c                     => founded
              get setting/replication-factor  => 3
              factor 5                        => factor 5

@@ -59,7 +59,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn bodies_round_trip_and_refuse_damage() {
+fn bodies_round_trip_and_reject_corruption() {
     for command in every_command() {
         let body = command.encode().expect("a legal command");
         strict(&command, &body, SystemCommand::decode);
@@ -74,7 +74,7 @@ fn bodies_round_trip_and_refuse_damage() {
 }
 
 #[test]
-fn bodies_are_fixed() {
+fn body_encodings_are_stable() {
     let bodies =
         every_command().into_iter().map(|one| hex(&one.encode().expect("a legal command")));
     let mut bodies: BTreeSet<String> = bodies.collect();
@@ -122,12 +122,12 @@ fn bodies_are_fixed() {
     fixed("2501");
     let node = format!("0200036e2d34{}{}", "64".repeat(16), "65".repeat(32));
     fixed(&format!("{node}000e31302e302e302e343a3530303531000465617374"));
-    // The founding command's body is a vector of the formats.
+    // The bootstrap command's body is covered by the golden vectors.
     assert_eq!(bodies.len(), 1, "{bodies:?}");
 }
 
 #[test]
-fn unknown_kinds_and_damaged_entities_are_faults() {
+fn unknown_kinds_and_corrupt_entities_are_fatal() {
     let script = Script::default();
     let fault = plan(&[99], 0, &script).expect_err("kind 99 means nothing");
     assert!(matches!(fault, SystemFault::Command(DecodeError::UnknownValue { value: 99, .. })));
@@ -141,7 +141,7 @@ fn unknown_kinds_and_damaged_entities_are_faults() {
 }
 
 #[test]
-fn texts_are_checked_before_they_enter_the_log() {
+fn strings_are_validated_before_they_enter_the_log() {
     let node = |name: &str, address: &str, zone: &str| {
         SystemCommand::RegisterNode(RegisterNode {
             name: name.to_owned(),

@@ -1,7 +1,7 @@
-//! Trust bundles after the first one: which keys they name, and what proves them.
+//! Trust bundle rotation: creates the next bundle when the voters of `_system` change, and stores its link.
 //!
-//! Owns the next bundle when the voters of `_system` change, and the command that stores its proof with its tests. Must
-//! never check a proof.
+//! A link proves that the previous bundle's voters signed the new one. It is stored as opaque bytes; proposers and
+//! clients verify it.
 
 use ledger_proof::encoding::{DecodeError, Reader, Writer};
 use ledger_proof::system_entity::{
@@ -94,17 +94,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_stored_once_for_a_bundle_that_has_one_before_it() {
-        run("link 2 proof         => refused: the cluster is not founded yet
+    fn link_is_stored_once_and_only_for_later_bundles() {
+        run("link 2 proof         => refused: the cluster is not bootstrapped yet
              found a b c          => founded
-             link 1 proof         => refused: no trust bundle 1 needs a link
-             link 2 proof         => refused: no trust bundle 2 needs a link
+             link 1 proof         => refused: trust bundle 1 does not exist or needs no link
+             link 2 proof         => refused: trust bundle 2 does not exist or needs no link
              register c store=z   => node 4 created
              replace 0 3 node=4   => shard 0 epoch 2 takes in 1000
              link 2 proof         => link of bundle 2
              link 2 other         => link of bundle 2, nothing changed
              get bundle-link/2    => proof
-             link 3 proof         => refused: no trust bundle 3 needs a link");
+             link 3 proof         => refused: trust bundle 3 does not exist or needs no link");
     }
 
     #[test]

@@ -1,7 +1,6 @@
-//! Commands that create and delete vaults.
+//! Commands that create, place and delete vaults.
 //!
-//! Owns their encoding, effect and tests, and the placement of a new vault. Must never reuse an id, nor remove a
-//! deleted vault's record, which prevents that.
+//! Vault IDs are never reused: a deleted vault's record is kept permanently to prevent that.
 
 use ledger_proof::encoding::{DecodeError, Field, Reader, Writer};
 use ledger_proof::system_entity::{
@@ -21,7 +20,7 @@ use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increme
 /// Which blocks of a vault keep their bodies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retention {
-    /// The rule.
+    /// The retention mode.
     pub mode: RetentionMode,
     /// How many of the newest blocks are kept, if not all are; otherwise 0.
     pub blocks: u64,
@@ -282,7 +281,7 @@ fn end_namespace(own: VaultRef, draft: &mut Draft<'_>) -> Result<(), SystemFault
     Ok(())
 }
 
-/// Refuses a report about another owner epoch of the vault.
+/// Rejects a report that refers to a different owner epoch of the vault.
 fn check_owner_epoch(entity: &VaultEntity, owner_epoch: OwnerEpoch) -> Result<(), PlanError> {
     let VaultEntity { vault, owner_epoch: current, .. } = *entity;
     refuse_if(current != owner_epoch, SystemRefusal::OtherOwnerEpoch { vault, current })
@@ -312,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn new_vaults_are_spread_over_the_emptier_half_of_the_shards() {
+    fn new_vaults_are_spread_over_less_loaded_half_of_shards() {
         let mut script = Script::new(
             "found a              => founded
              raise 3 1            => level 3
@@ -345,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_vaults_and_namespaces_are_refused() {
+    fn create_vault_rejects_deleted_vaults_and_namespaces() {
         let mut script = Script::new(TWO_SHARDS);
         script.run(
             "vault 1 id=5         => vault 1/5 on 2 epoch 1 pending created
@@ -359,13 +358,13 @@ mod tests {
     }
 
     #[test]
-    fn ids_end() {
+    fn create_vault_fails_when_ids_are_exhausted() {
         let mut script = Script::new(TWO_SHARDS);
         let last = SequenceEntity { next: PUBLIC_ID_MAX };
         script.put("sequence/vault/1", &last);
         script.run(
             "vault 1  => vault 1/9223372036854775807 on 2 epoch 1 pending created
-             vault 1  => refused: no id is left",
+             vault 1  => refused: all IDs are exhausted",
         );
     }
 
@@ -383,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_creating_vault_becomes_active_once() {
+    fn activate_vault_is_idempotent() {
         let mut script = Script::new(TWO_SHARDS);
         script.run(
             "active 1/0 epoch=1  => active 1/0 epoch 1
@@ -394,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn other_epochs_and_vaults_are_refused() {
+    fn activate_vault_rejects_wrong_epoch_or_vault() {
         let mut script = Script::new(TWO_SHARDS);
         script.run(
             "active 1/0 epoch=2  => refused: vault 1/0 is at owner epoch 1
@@ -411,10 +410,10 @@ mod tests {
                              vault 1             => vault 1/1 on 1 epoch 1 pending created";
 
     #[test]
-    fn a_vault_is_deleted_once_and_its_shard_is_notified() {
+    fn delete_vault_is_idempotent_and_schedules_sealing() {
         let mut script = Script::new(NEW_VAULT);
         script.run(
-            "delete-vault 1/1        => refused: vault 1/1 is being made
+            "delete-vault 1/1        => refused: vault 1/1 is still being created
              active 1/1 epoch=1      => active 1/1 epoch 1
              delete-vault 1/1        => vault 1/1 deleted
              get vault/1/1           => vault 1/1 on 1 epoch 1 Deleting
@@ -429,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_distinguished() {
+    fn delete_vault_reports_whether_vault_or_namespace_is_missing() {
         let mut script = Script::new(NEW_VAULT);
         script.run(
             "delete-vault 1/7  => refused: vault 1/7 does not exist
@@ -438,7 +437,7 @@ mod tests {
         script.set_namespace_state(NamespaceId(1), NamespaceState::Deleted);
         script.run("delete-vault 1/7  => refused: namespace 1 is deleted");
         let own = DeleteVault { vault: VaultRef::new(1, 0) };
-        assert!(own.check().is_err(), "vault 0 goes with its namespace");
+        assert!(own.check().is_err(), "vault 0 is deleted only with its namespace");
     }
 
     const TWO_VAULTS: &str = "found a             => founded
@@ -449,7 +448,7 @@ mod tests {
                               active 1/1 epoch=1  => active 1/1 epoch 1";
 
     #[test]
-    fn a_vault_ends_once_and_makes_room_on_its_shard() {
+    fn finish_delete_is_idempotent_and_decrements_shard_load() {
         let mut script = Script::new(TWO_VAULTS);
         script.run(
             "deleted 1/1 epoch=1  => refused: vault 1/1 is not being deleted

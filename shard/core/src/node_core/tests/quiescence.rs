@@ -113,7 +113,7 @@ fn restart_of_the_leader_is_detected_without_silence() {
 }
 
 #[test]
-fn silent_follower_is_reported_without_waking_the_shard() {
+fn unresponsive_follower_is_reported_without_waking_the_shard() {
     let mut cluster = quiesced(1);
     let sent = cluster.shard_messages;
     cluster.cut_links.insert((3, 2));
@@ -135,7 +135,7 @@ fn leader_steps_down_in_a_partition_of_either_direction() {
 }
 
 #[test]
-fn damaged_follower_repeats_its_wake_request_and_is_repaired() {
+fn corrupt_follower_retries_its_wake_request_and_is_repaired() {
     let mut cluster = quiesced(1);
     cluster.damage(3, 1, true);
     cluster.network.clear();
@@ -144,7 +144,7 @@ fn damaged_follower_repeats_its_wake_request_and_is_repaired() {
 }
 
 #[test]
-fn shard_quiesces_after_a_damaged_member_is_removed() {
+fn shard_quiesces_after_corrupt_member_is_removed() {
     let mut cluster = quiesced(1);
     cluster.hold = true;
     cluster.damage(3, 1, true);

@@ -1,5 +1,5 @@
-//! Relocations under every order of events, with the real commands: leaders of `_system` that are lost between any two
-//! steps, commands of theirs that arrive late, hand-overs that fail, and nodes that are replaced.
+//! Explores every order of events in a relocation, using the real commands: `_system` leader changes between any two
+//! steps, delayed commands of former leaders, aborted ownership transfers, and node replacements.
 
 use std::collections::BTreeSet;
 
@@ -14,15 +14,15 @@ use super::super::{
 use super::*;
 use crate::command::adopt_vault::ReleasedTip;
 
-/// Things that go wrong in one run.
+/// Maximum number of faults injected in one run.
 const FAULTS_MAX: u8 = 2;
-/// Steps after which a relocation that is left alone must have ended.
+/// Number of fault-free steps within which a relocation must end.
 const STEPS_MAX: usize = 40;
 /// A node without shards.
 const SPARE: NodeId = NodeId(7);
 const TIP: ReleasedTip = ReleasedTip { height: 1, block_hash: Digest::ZERO };
 
-/// `_system`, a command of an earlier leader that may still arrive, and how much may still go wrong.
+/// The state of `_system`, a former leader's command that may still arrive, and the remaining fault budget.
 type World = (Script, Option<Vec<u8>>, u8);
 
 fn shards(script: &Script) -> Vec<ShardEntity> {
@@ -33,7 +33,7 @@ fn relocations(script: &Script) -> Vec<RelocationEntity> {
     Draft::new(script, 0).relocations().expect("relocations are well formed")
 }
 
-/// Gives a shard the nodes of another one.
+/// Returns the command that moves a shard's replicas to the given nodes.
 fn change(shard: &ShardEntity, wanted: &[NodeId]) -> SystemCommand {
     let here = nodes_of(shard);
     let add = wanted.iter().copied().filter(|node| !here.contains(node)).collect();
@@ -75,7 +75,7 @@ fn next_command(script: &Script) -> Option<SystemCommand> {
     })
 }
 
-/// What can go wrong now.
+/// The faults that can be injected in this state.
 fn faults(script: &Script) -> Vec<SystemCommand> {
     let mut faults = Vec::new();
     for record in Draft::new(script, 0).hand_overs().expect("hand-overs are well formed") {
@@ -108,7 +108,7 @@ fn successors((script, late, faults_left): &World) -> Vec<World> {
     }
     if let Some(left) = faults_left.checked_sub(1) {
         worlds.extend(faults(script).iter().map(|fault| (after(fault), late.clone(), left)));
-        // The leader is lost while it sends this command, and the next one does it again.
+        // The leader fails while this command is in flight, and its successor proposes it again.
         if let (Some(next), None) = (&next, late) {
             worlds.push((script.clone(), Some(next.encode().expect("a legal command")), left));
         }
@@ -124,14 +124,14 @@ fn owners(script: &Script) -> Vec<ShardId> {
     vec![owner(0), owner(1), owner(2)]
 }
 
-/// Takes every step that is left, and asserts that the vault is where it should be and nothing else is left behind.
+/// Runs the remaining steps, and asserts that the vault reaches the target and nothing is left behind.
 fn assert_ends(world: &World) {
     let mut script = world.0.clone();
     for _ in 0..STEPS_MAX {
         let Some(command) = next_command(&script) else {
             assert_eq!(owners(&script), [1, 2, 2].map(ShardId));
             let left: Vec<u64> = shards(&script).iter().map(|shard| shard.id.0).collect();
-            assert_eq!(left, [0, 1, 2], "the shard that was made for it is gone");
+            assert_eq!(left, [0, 1, 2], "the transit shard is removed");
             return;
         };
         script.command(&command);
@@ -140,7 +140,7 @@ fn assert_ends(world: &World) {
 }
 
 #[test]
-fn it_ends_after_any_losses_and_no_vault_is_ever_without_a_shard() {
+fn relocation_completes_under_faults_and_vaults_always_have_an_owner() {
     let mut script = Script::new(FAR_SHARDS);
     script.run("register g store=g  => node 7 created");
     script.run("relocate 1 2 1/2    => relocation by shard 3");
@@ -160,7 +160,7 @@ fn it_ends_after_any_losses_and_no_vault_is_ever_without_a_shard() {
 }
 
 #[test]
-fn the_record_has_fixed_bytes() {
+fn relocation_record_encoding_is_stable() {
     let record = RelocationEntity {
         transit: ShardId(3),
         source: ShardId(1),
@@ -191,7 +191,7 @@ const FAR_SHARDS: &str = "found a b c d e f    => founded
      active 1/2 epoch=1   => active 1/2 epoch 1";
 
 #[test]
-fn a_relocation_has_a_shard_of_its_own_that_nobody_else_uses() {
+fn relocation_reserves_its_transit_shard() {
     let mut script = Script::new(FAR_SHARDS);
     script.run(
         "relocate 1 2 1/2         => relocation by shard 3
@@ -199,13 +199,13 @@ fn a_relocation_has_a_shard_of_its_own_that_nobody_else_uses() {
          get relocation/3         => 1 by 3 to 2: 1/2
          get shard/3              => shard 3 epoch 1: 1006@1 1007@2 1008@3
          vault 1 id=9             => vault 1/9 on 2 epoch 1 pending created
-         namespace beta on=3      => refused: vaults are on their way to other nodes, and shard 3 is needed for that
+         namespace beta on=3      => refused: shard 3 is reserved for a vault move in progress
          sibling 1                => shard 4 created
          begin 1 4 1/2            => refused: vault 1/2 is moving to another shard
-         begin 1 3 1/0            => refused: vaults are on their way to other nodes, and shard 3 is needed for that
-         begin 1 3 1/0 1/2        => refused: vaults are on their way to other nodes, and shard 3 is needed for that
-         begin 4 3 1/7            => refused: vaults are on their way to other nodes, and shard 3 is needed for that
-         close 3                  => refused: vaults are on their way to other nodes, and shard 3 is needed for that
+         begin 1 3 1/0            => refused: shard 3 is reserved for a vault move in progress
+         begin 1 3 1/0 1/2        => refused: shard 3 is reserved for a vault move in progress
+         begin 4 3 1/7            => refused: shard 3 is reserved for a vault move in progress
+         close 3                  => refused: shard 3 is reserved for a vault move in progress
          begin 1 4 1/0            => hand-over 1
          decide 1 id=1 heights=1  => goes to 4
          end 1 id=1               => hand-over 1 ended",
@@ -213,32 +213,32 @@ fn a_relocation_has_a_shard_of_its_own_that_nobody_else_uses() {
 }
 
 #[test]
-fn what_cannot_be_relocated_is_named() {
+fn relocation_rejects_invalid_shards_and_vaults() {
     let mut script = Script::new(FAR_SHARDS);
     script.run(
         "relocate 1 9 1/2  => refused: shard 9 is not a data shard of this cluster
          relocate 1 0 1/2  => refused: shard 0 is not a data shard of this cluster
-         relocate 1 1 1/2  => refused: the vaults belong to shard 1 already
+         relocate 1 1 1/2  => refused: the vaults already belong to shard 1
          relocate 2 1 1/2  => refused: vault 1/2 belongs to shard 1
          relocate 1 2 1/7  => refused: vault 1/7 does not exist
          relocate 1 2 1/2  => relocation by shard 3
-         relocate 1 3 1/0  => refused: vaults are on their way to other nodes, and shard 3 is needed for that
+         relocate 1 3 1/0  => refused: shard 3 is reserved for a vault move in progress
          relocate 1 2 1/0 1/2  => refused: vault 1/2 is moving to another shard
          sibling 1         => shard 4 created
          relocate 1 4 1/2  => refused: vault 1/2 is moving to another shard
-         close 2           => refused: vaults are on their way to other nodes, and shard 2 is needed for that
+         close 2           => refused: shard 2 is reserved for a vault move in progress
          begin 1 4 1/0     => hand-over 1
          relocate 1 2 1/0  => refused: vault 1/0 is moving to another shard
          decide 1 id=1     => stays on 1
          end 1 id=1        => hand-over 1 ended
          change 2 epoch=1 add=1 remove=1003  => shard 2 epoch 2 adds 1012
-         relocate 1 2 1/0  => refused: the members of shard 2 are changing
-         relocate 2 1 1/1  => refused: the members of shard 2 are changing",
+         relocate 1 2 1/0  => refused: shard 2 has a membership change in progress
+         relocate 2 1 1/1  => refused: shard 2 has a membership change in progress",
     );
 }
 
 #[test]
-fn there_are_only_so_many_at_a_time() {
+fn relocation_count_is_limited() {
     let mut script = Script::new(FAR_SHARDS);
     for number in 2..=34 {
         script.run(&format!(
@@ -251,14 +251,14 @@ fn there_are_only_so_many_at_a_time() {
         script.run(&format!("relocate 1 2 {number}/0 => relocation by shard {transit}"));
     }
     script.run(
-        "relocate 1 2 34/0  => refused: vaults are on their way to other nodes 32 times already, which is the limit
+        "relocate 1 2 34/0  => refused: too many vault moves in progress (limit 32); retry later
          stop 3             => relocation by shard 3 ended
          relocate 1 2 34/0  => relocation by shard 35",
     );
 }
 
 #[test]
-fn the_record_stays_until_all_vaults_are_looked_at() {
+fn relocation_record_stays_until_vault_scan_completes() {
     let mut script = Script::new(FAR_SHARDS);
     script.run("relocate 1 2 1/2  => relocation by shard 3");
     let elsewhere = script.value("vault/1/1").expect("a vault");
@@ -276,7 +276,7 @@ fn the_record_stays_until_all_vaults_are_looked_at() {
 }
 
 #[test]
-fn it_ends_where_the_vaults_are() {
+fn relocation_end_leaves_vaults_on_current_shard() {
     let mut script = Script::new(FAR_SHARDS);
     script.run(
         "relocate 1 2 1/2         => relocation by shard 3
@@ -286,7 +286,7 @@ fn it_ends_where_the_vaults_are() {
          get tombstone/3/1006     => 1006 of shard 3 was on node 1
          relocate 1 2 1/2         => relocation by shard 4
          begin 1 4 1/2            => hand-over 1
-         stop 4                   => refused: shard 4 is handing vaults over
+         stop 4                   => refused: shard 4 has an ownership transfer in progress
          decide 1 id=1 heights=1  => goes to 4
          end 1 id=1               => hand-over 1 ended
          keys shard-by-load/      => shard-by-load/00000000000000000001/00000000000000000001 shard-by-load/00000000000000000001/00000000000000000002
@@ -300,7 +300,7 @@ fn it_ends_where_the_vaults_are() {
 }
 
 #[test]
-fn deleted_vaults_go_along_and_the_shard_goes_in_the_end() {
+fn relocation_moves_deleted_vaults_and_removes_transit_shard() {
     let mut script = Script::new(FAR_SHARDS);
     script.run(
         "relocate 1 2 1/0 1/2         => relocation by shard 3

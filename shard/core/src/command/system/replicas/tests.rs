@@ -1,4 +1,4 @@
-//! Changes of a shard's members as scripts, from the plan or a wiped disk to the tombstone, and each refusal.
+//! Script tests of membership changes, from a plan or a wiped disk to the tombstone, including every rejection.
 
 use ledger_proof::system_entity::SystemEntity;
 use ledger_proof::trust::{Threshold, TrustBundle};
@@ -20,7 +20,7 @@ fn five(script: &str) -> Script {
 }
 
 #[test]
-fn a_shard_grows_shrinks_and_exchanges_all_voters() {
+fn change_adds_removes_and_replaces_all_voters() {
     five(
         "change 1 epoch=1 add=4,5   => shard 1 epoch 2 adds 1003 1004
          get shard/1                => shard 1 epoch 2: 1000@1(old,new) 1001@2(old,new) 1002@3(old,new) 1003@4(new,learner,added) 1004@5(new,learner,added)
@@ -40,45 +40,45 @@ fn a_shard_grows_shrinks_and_exchanges_all_voters() {
 }
 
 #[test]
-fn what_cannot_be_done_is_refused() {
+fn change_rejects_invalid_requests() {
     let mut script = five(
         "change 9 epoch=1 add=4              => refused: shard 9 is not a shard of this cluster
          change 1 epoch=2 add=4              => refused: shard 1 is at epoch 1
          change 1 epoch=1 add=9              => refused: node 9 does not exist
-         change 1 epoch=1 add=3              => refused: shard 1 has a replica on node 3 already
-         change 1 epoch=1 add=4,4            => refused: shard 1 has a replica on node 4 already
-         change 1 epoch=1 add=3 remove=1002  => refused: shard 1 has a replica on node 3 already
+         change 1 epoch=1 add=3              => refused: shard 1 already has a replica on node 3
+         change 1 epoch=1 add=4,4            => refused: shard 1 already has a replica on node 4
+         change 1 epoch=1 add=3 remove=1002  => refused: shard 1 already has a replica on node 3
          change 1 epoch=1 remove=3           => refused: shard 1 has no replica 3
          change 1 epoch=1 remove=1000,1001,1002 => refused: shard 1 would have 0 voters; it needs 1
          finish 9 epoch=1                    => refused: shard 9 is not a shard of this cluster
-         finish 1 epoch=1                    => refused: the members of shard 1 are not changing
+         finish 1 epoch=1                    => refused: shard 1 has no membership change in progress
          finish 1 epoch=7                    => refused: shard 1 is at epoch 1
          get sequence/incarnation            => next 1003",
     );
     script.set_node_state(NodeId(4), NodeState::Draining);
-    script.run("change 1 epoch=1 add=4 => refused: node 4 takes no replicas");
+    script.run("change 1 epoch=1 add=4 => refused: node 4 is draining or removed and cannot receive replicas");
     script.set_node_state(NodeId(4), NodeState::Removed);
-    script.run("change 1 epoch=1 add=4 => refused: node 4 takes no replicas");
+    script.run("change 1 epoch=1 add=4 => refused: node 4 is draining or removed and cannot receive replicas");
 }
 
 #[test]
-fn most_new_voters_are_on_members_of_the_cluster() {
+fn change_requires_quorum_on_cluster_members() {
     five(
         "register c store=z                  => node 6 created
-         change 1 epoch=1 remove=1000        => refused: shard 1 would have no majority of voters on members of the cluster
+         change 1 epoch=1 remove=1000        => refused: shard 1 would have no quorum on nodes that are cluster members
          change 1 epoch=1 add=6 remove=1000  => shard 1 epoch 2 adds 1003",
     );
 }
 
 #[test]
-fn a_changing_shard_only_gives_up_newcomers() {
+fn change_in_progress_can_only_abandon_added_replicas() {
     five(
         "change 1 epoch=1 add=4 remove=1002      => shard 1 epoch 2 adds 1003
-         change 1 epoch=2 add=5                  => refused: the members of shard 1 are changing
-         change 1 epoch=2 remove=1001            => refused: the members of shard 1 are changing
-         change 1 epoch=2 remove=1002            => refused: the members of shard 1 are changing
-         change 1 epoch=2 add=5 remove=1003,1001 => refused: the members of shard 1 are changing
-         change 1 epoch=2 add=4 remove=1003      => refused: shard 1 has a replica on node 4 already
+         change 1 epoch=2 add=5                  => refused: shard 1 has a membership change in progress
+         change 1 epoch=2 remove=1001            => refused: shard 1 has a membership change in progress
+         change 1 epoch=2 remove=1002            => refused: shard 1 has a membership change in progress
+         change 1 epoch=2 add=5 remove=1003,1001 => refused: shard 1 has a membership change in progress
+         change 1 epoch=2 add=4 remove=1003      => refused: shard 1 already has a replica on node 4
          change 1 epoch=2 add=5 remove=1003      => shard 1 epoch 3 adds 1004
          get shard/1                             => shard 1 epoch 3: 1000@1(old,new) 1001@2(old,new) 1002@3(old) 1003@4(learner,added) 1004@5(new,learner,added)
          keys tombstone/                         =>
@@ -96,7 +96,7 @@ fn bundle(script: &Script, sequence: u64) -> TrustBundle {
 }
 
 #[test]
-fn no_shard_has_fewer_voters_than_must_sign() {
+fn change_keeps_enough_voters_for_cosigning_threshold() {
     let mut script = five("");
     let first = bundle(&script, 1);
     script.put_bytes("bundle/1", TrustBundle { threshold: Threshold::Fixed(3), ..first }.encode());
@@ -109,7 +109,7 @@ fn no_shard_has_fewer_voters_than_must_sign() {
 }
 
 #[test]
-fn each_change_of_the_directorys_voters_makes_the_next_bundle() {
+fn change_of_system_voters_creates_next_bundle() {
     let script = five(
         "change 0 epoch=1 add=4,5           => shard 0 epoch 2 adds 1003 1004
          get bundle/2                       => bundle 2: a@1 b@2 c@3 d@4 e@5
@@ -120,7 +120,7 @@ fn each_change_of_the_directorys_voters_makes_the_next_bundle() {
          change 0 epoch=4 remove=1,2,3      => shard 0 epoch 5 adds nobody
          get bundle/4                       => bundle 4: d@4",
     );
-    assert!(!bundle(&script, 1).is_lowered_by(&bundle(&script, 2)), "nobody needs to consent");
+    assert!(!bundle(&script, 1).is_lowered_by(&bundle(&script, 2)), "the new bundle does not weaken trust");
     five(
         "change 0 epoch=1 add=4,5 remove=1,2,3 => refused: at least one voter of shard 0 must stay
          change 0 epoch=1 add=4,5 remove=1,2   => shard 0 epoch 2 adds 1003 1004",
@@ -128,7 +128,7 @@ fn each_change_of_the_directorys_voters_makes_the_next_bundle() {
 }
 
 #[test]
-fn a_shard_lists_a_bounded_number_of_replicas() {
+fn change_respects_replica_limit() {
     let mut script = five("");
     let value = script.value("shard/1").expect("shard 1");
     let mut shard = ShardEntity::decode(value).expect("a shard");
@@ -138,13 +138,13 @@ fn a_shard_lists_a_bounded_number_of_replicas() {
     }
     script.put("shard/1", &shard);
     script.run(
-        "change 1 epoch=1 add=4 remove=1000 => refused: shard 1 has no room for another replica
-         replace 1 1002 node=4              => refused: shard 1 has no room for another replica",
+        "change 1 epoch=1 add=4 remove=1000 => refused: shard 1 already has the maximum number of replicas
+         replace 1 1002 node=4              => refused: shard 1 already has the maximum number of replicas",
     );
 }
 
 #[test]
-fn a_command_names_somebody_and_not_too_many() {
+fn change_must_be_non_empty_and_bounded() {
     let command = |count: u64| ChangeReplicas {
         shard: ShardId(1),
         epoch: 1,
@@ -153,11 +153,11 @@ fn a_command_names_somebody_and_not_too_many() {
     };
     assert!(command(REPLICAS_MAX as u64).check().is_ok());
     assert!(command(0).check().is_err() && command(REPLICAS_MAX as u64 + 1).check().is_err());
-    run("change 1 epoch=1 add=4 => refused: the cluster is not founded yet");
+    run("change 1 epoch=1 add=4 => refused: the cluster is not bootstrapped yet");
 }
 
 #[test]
-fn a_node_has_only_its_own_tombstones_removed() {
+fn tombstones_are_removed_only_for_their_own_node() {
     run("found a b c d                 => founded
          shards 2 factor=3             => 2 shards, new: 1 2
          change 1 epoch=1 add=4 remove=1001,1002 => shard 1 epoch 2 adds 1006
@@ -175,7 +175,7 @@ const WIPED: &str = "found a b c         => founded
                      register c store=z  => node 4 created";
 
 #[test]
-fn a_replica_is_replaced_in_two_commands() {
+fn replacement_takes_two_commands() {
     let mut script = Script::new(WIPED);
     script.run(
         "replace 1 1002 node=4  => shard 1 epoch 2 takes in 1006
@@ -186,38 +186,38 @@ fn a_replica_is_replaced_in_two_commands() {
          get shard/1            => shard 1 epoch 3: 1000@1 1001@2 1006@4(new,added)
          get tombstone/1/1002   => 1002 of shard 1 was on node 3
          finish 1 1002 epoch=2  => shard 1 epoch 3 is settled, nothing changed
-         replace 1 1006 node=3  => refused: node 3 takes no replicas
+         replace 1 1006 node=3  => refused: node 3 is draining or removed and cannot receive replicas
          replace 2 1005 node=4  => shard 2 epoch 2 takes in 1007
          keys bundle            => bundle/1",
     );
 }
 
 #[test]
-fn only_what_can_be_replaced_is() {
+fn replacement_rejects_invalid_requests() {
     let mut script = Script::new(WIPED);
     script.run(
         "replace 9 1002 node=4  => refused: shard 9 is not a shard of this cluster
          replace 1 1005 node=4  => refused: shard 1 has no replica 1005
          replace 1 1002 node=9  => refused: node 9 does not exist
-         replace 1 1002 node=3  => refused: node 3 takes no replicas
-         replace 1 1002 node=2  => refused: shard 1 has a replica on node 2 already
+         replace 1 1002 node=3  => refused: node 3 is draining or removed and cannot receive replicas
+         replace 1 1002 node=2  => refused: shard 1 already has a replica on node 2
          finish 9 1002 epoch=1  => refused: shard 9 is not a shard of this cluster
-         finish 1 1002 epoch=1  => refused: replica 1002 of shard 1 is not leaving
+         finish 1 1002 epoch=1  => refused: replica 1002 of shard 1 is not being removed
          finish 1 7 epoch=1     => refused: shard 1 has no replica 7
          replace 1 1002 node=4  => shard 1 epoch 2 takes in 1006
          register d store=d     => node 5 created
-         replace 1 1001 node=5  => refused: the members of shard 1 are changing
-         replace 1 1006 node=5  => refused: the members of shard 1 are changing
-         finish 1 1001 epoch=2  => refused: replica 1001 of shard 1 is not leaving
-         finish 1 1006 epoch=2  => refused: replica 1006 of shard 1 is not leaving
+         replace 1 1001 node=5  => refused: shard 1 has a membership change in progress
+         replace 1 1006 node=5  => refused: shard 1 has a membership change in progress
+         finish 1 1001 epoch=2  => refused: replica 1001 of shard 1 is not being removed
+         finish 1 1006 epoch=2  => refused: replica 1006 of shard 1 is not being removed
          get sequence/incarnation => next 1007",
     );
     script.set_node_state(NodeId(5), NodeState::Draining);
-    script.run("replace 2 1005 node=5  => refused: node 5 takes no replicas");
+    script.run("replace 2 1005 node=5  => refused: node 5 is draining or removed and cannot receive replicas");
 }
 
 #[test]
-fn a_newcomer_that_is_wiped_on_its_way_makes_room_for_the_next() {
+fn replacement_can_replace_joining_replica_of_wiped_node() {
     let mut script = Script::new(WIPED);
     script.run(
         "replace 1 1002 node=4  => shard 1 epoch 2 takes in 1006
@@ -234,7 +234,7 @@ fn a_newcomer_that_is_wiped_on_its_way_makes_room_for_the_next() {
 }
 
 #[test]
-fn a_change_of_the_directorys_voters_makes_the_next_bundle() {
+fn replacement_of_system_voter_creates_next_bundle() {
     let mut script = Script::new(WIPED);
     script.run(
         "replace 0 3 node=4  => shard 0 epoch 2 takes in 1006
@@ -246,7 +246,7 @@ fn a_change_of_the_directorys_voters_makes_the_next_bundle() {
          get bundle/3        => bundle 3: a@1 b@2 c@5",
     );
     let (first, second) = (bundle(&script, 1), bundle(&script, 2));
-    assert!(!first.is_lowered_by(&second), "a client needs to consent to nothing");
+    assert!(!first.is_lowered_by(&second), "the new bundle does not weaken trust");
     assert_eq!((second.threshold, second.floor), (Threshold::Majority, 1));
     assert_eq!(second.issued_at, TIME_NS / NS_PER_SECOND);
     assert_eq!(second.expires_at - second.issued_at, BUNDLE_LIFE_SECONDS);
@@ -257,7 +257,7 @@ fn a_change_of_the_directorys_voters_makes_the_next_bundle() {
 }
 
 #[test]
-fn a_bundle_never_names_a_removed_node_or_one_name_twice() {
+fn bundle_omits_removed_nodes_and_duplicate_names() {
     run("found a b c          => founded
          register c store=z   => node 4 created
          register d store=d   => node 5 created

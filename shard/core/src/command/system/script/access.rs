@@ -1,4 +1,4 @@
-//! Steps about who may do what.
+//! Script steps for authorization.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use ledger_types::{NamespaceId, VaultId};
 use super::{Step, parse as number};
 use crate::command::system::{RemoveGrant, SetAccessMode, SetGrant, SystemCommand};
 
-/// Commands about who may do what.
+/// Parses an authorization command.
 pub(super) fn parse(step: &Step<'_>) -> Option<SystemCommand> {
     let scope = step.option("on").map_or(Some(AccessScope::Cluster), |text| {
         let (namespace, vault) = text.split_once('/').unwrap_or((text, ""));
