@@ -1,4 +1,4 @@
-//! Generates the constants and the list of all methods for `src/method.rs`, and what each request names.
+//! Generates the method constants and the method list for `src/method.rs`, and the access scope of each request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -7,13 +7,13 @@ use protox::prost_reflect::{DescriptorPool, MessageDescriptor};
 
 use crate::shapes::rust_path;
 
-/// The field of a request that names a namespace.
+/// The request field that identifies a namespace.
 const NAMESPACE: &str = "namespace_id";
 
 const GRANT: &str = "grant";
 
-/// Rust code with a constant for each method of the public API, and `ALL`, every method ordered by path. A method with
-/// the name of an earlier one gets its service's name before its own.
+/// Generates a constant for each method of the public API, and `ALL`, which lists every method ordered by path. If two
+/// methods share a name, the later one is prefixed with its service name.
 pub(crate) fn generate(pool: &DescriptorPool) -> String {
     let (mut code, mut all, mut taken) = (String::new(), BTreeMap::new(), BTreeSet::new());
     let mut scopes = BTreeMap::new();
@@ -42,7 +42,7 @@ pub(crate) fn generate(pool: &DescriptorPool) -> String {
                 service.name(),
                 types.join(", "),
             )
-            .expect("a String takes all text");
+            .expect("writing to a String cannot fail");
             rpc = format!("{row}.rpc");
         }
         all.insert(path, rpc);
@@ -50,39 +50,39 @@ pub(crate) fn generate(pool: &DescriptorPool) -> String {
     for (message, scope) in scopes {
         let head = format!("impl ScopedRequest for {}", rust_path(&message));
         writeln!(code, "{head} {{ fn access_scope(&self) -> AccessScope {{ {scope} }} }}")
-            .expect("a String takes all text");
+            .expect("writing to a String cannot fail");
     }
     let rows: Vec<String> = all.into_values().collect();
-    let doc = "/// Every method, also those between nodes, ordered by path.";
+    let doc = "/// All methods, including internal ones, ordered by path.";
     writeln!(code, "{doc}\npub static ALL: [Rpc; {}] = [{}];", rows.len(), rows.join(", "))
-        .expect("a String takes all text");
+        .expect("writing to a String cannot fail");
     code
 }
 
-/// True if the message has this field, and always uses it.
+/// Returns true if the message has this field outside a `oneof`.
 fn names(message: &MessageDescriptor, field: &str) -> bool {
     let field = message.get_field_by_name(field);
     field.is_some_and(|field| field.containing_oneof().is_none_or(|oneof| oneof.is_synthetic()))
 }
 
-/// The code that returns what a request names. A grant has a scope of its own.
+/// Generates the expression for a request's access scope. A grant carries its own scope.
 fn scope(message: &MessageDescriptor) -> &'static str {
     if names(message, GRANT) {
         return "self.grant.as_ref().map_or(AccessScope::Cluster, |one| scope_of(one.namespace_id, one.vault_id))";
     }
     match (names(message, NAMESPACE), names(message, "vault_id")) {
-        // Without a vault it is for the namespace.
+        // Without a vault, the scope is the namespace.
         (true, true) if message.name() == "RemoveGrantRequest" => {
             "scope_of(self.namespace_id, self.vault_id)"
         }
-        // Without a vault it is for vault 0.
+        // Without a vault, the scope is vault 0.
         (true, true) => "scope_of(self.namespace_id, Some(self.vault_id.unwrap_or_default()))",
         (true, false) => "scope_of(self.namespace_id, None)",
         (false, _) => "AccessScope::Cluster",
     }
 }
 
-/// `GetVault` as `GET_VAULT`.
+/// Converts `GetVault` to `GET_VAULT`.
 fn constant(name: &str) -> String {
     let mut constant = String::new();
     for character in name.chars() {

@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-/// Most fields of a message; a bit each records which ones have occurred.
+/// Maximum number of fields in a message. The decoder tracks the fields it has seen in a 64-bit mask.
 const FIELDS_MAX: usize = 64;
 
-/// Rust code with a static for each message, and the trait `BoundedMessage` for the requests and responses of methods.
+/// Generates a static for each message, and implements `BoundedMessage` for all requests and responses.
 pub(crate) fn generate(pool: &DescriptorPool) -> String {
     let (mut shapes, mut bounds) = (BTreeMap::new(), BTreeMap::new());
     for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
@@ -22,7 +22,7 @@ pub(crate) fn generate(pool: &DescriptorPool) -> String {
     let mut code = String::new();
     for (name, fields) in &shapes {
         writeln!(code, "static {}: Shape = Shape({name:?}, &[{fields}]);", constant(name))
-            .expect("a String takes all text");
+            .expect("writing to a String cannot fail");
     }
     for (name, bound) in &bounds {
         let is_public_request = name.starts_with("ledger.v1.") && *bound == "REQUEST_ELEMENTS_MAX";
@@ -33,12 +33,12 @@ pub(crate) fn generate(pool: &DescriptorPool) -> String {
             rust_path(name),
             constant(name),
         )
-        .expect("a String takes all text");
+        .expect("writing to a String cannot fail");
     }
     code
 }
 
-/// Rust code that fills the message `Limits`: each field has the name of its constant.
+/// Generates the expression that fills the `Limits` message. Each field is named after its constant.
 pub(crate) fn limits(pool: &DescriptorPool) -> String {
     let message = pool.get_message_by_name("ledger.v1.Limits").expect("the API has this message");
     let fields = message
@@ -52,7 +52,7 @@ fn add(message: &MessageDescriptor, shapes: &mut BTreeMap<String, String>) {
     if shapes.contains_key(message.full_name()) {
         return;
     }
-    // A reserved number is a field that published clients send and that has no meaning here.
+    // A reserved number is a field that published clients send and the server ignores.
     let reserved: Vec<u32> = message.reserved_ranges().flatten().collect();
     let count = message.fields().len() + reserved.len();
     assert!(count <= FIELDS_MAX, "{} has too many fields", message.full_name());
@@ -87,6 +87,6 @@ pub(crate) fn rust_path(full_name: &str) -> String {
     match package {
         "ledger.v1" => format!("crate::v1::{name}"),
         "ledger.internal.v1" => format!("crate::internal::{name}"),
-        _ => panic!("{full_name} is none of ours"),
+        _ => panic!("{full_name} is not in a ledger package"),
     }
 }

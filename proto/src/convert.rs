@@ -1,7 +1,7 @@
 //! Conversions between wire messages and domain types, one file per area.
 //!
-//! Owns every check of a request that needs nothing but the request: presence, sign, length, count, valid characters.
-//! Must never read state, and never create a gRPC status: the node has one place for that.
+//! Conversions perform all stateless request validation: presence, sign, length, count and valid characters. They never
+//! read state and never create a gRPC status, because the node maps errors to statuses in one place.
 
 pub mod block;
 pub mod changes;

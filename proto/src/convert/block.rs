@@ -1,4 +1,5 @@
-//! Blocks: headers, transactions, paths. Only the canonical bytes are authoritative; the readable fields repeat them.
+//! Conversion of block headers, transactions and Merkle paths. Only the canonical bytes are authoritative; the other
+//! fields are decoded from them.
 
 use ledger_proof::{AppliedOperation, BlockHeader, Transaction};
 use ledger_types::{Digest, Operation};
@@ -9,7 +10,7 @@ use crate::v1;
 
 /// Name of the field with the hashed bytes.
 const CANONICAL: &str = "canonical";
-/// No tree has longer paths: 64 levels, one for each bit of an index.
+/// Maximum length of a Merkle path: one level for each bit of a 64-bit index.
 const PATH_LEN_MAX: usize = 64;
 
 /// The wire form of a header. `proposer` is the name of the node that proposed the block, empty if
@@ -45,7 +46,7 @@ pub fn header(wire: &v1::BlockHeader) -> Result<BlockHeader, ConvertError> {
     let proposer = wire.leader_id.as_ref().map_or("", |node| &node.id);
     let mut expected =
         v1::BlockHeader { leader_id: wire.leader_id.clone(), ..wire_header(&header, proposer) };
-    // Earlier builds leave it out.
+    // Older builds omit the block hash.
     expected.block_hash = expected.block_hash.filter(|_| wire.block_hash.is_some());
     if *wire != expected {
         return Err(ConvertError::Contradiction { field: CANONICAL });
@@ -116,7 +117,7 @@ pub fn wire_announcement(header: &BlockHeader) -> v1::BlockAnnouncement {
 /// The wire form of an inclusion path: leaf `index` of a tree with `size` leaves, siblings from the
 /// leaf upwards.
 ///
-/// Panics if the leaf lies outside the tree, or if the path has another length than such a leaf's.
+/// Panics if the leaf is outside the tree, or if the path has the wrong length for that leaf.
 pub fn wire_path(leaf_hash: Digest, index: u64, size: u64, path: &[Digest]) -> v1::MerkleProof {
     let sides = sibling_sides(index, size);
     assert_eq!(sides.len(), path.len(), "the path of leaf {index} of {size}");

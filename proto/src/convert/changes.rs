@@ -1,4 +1,4 @@
-//! Changes in a block: which of its operations changed something, and which of those match a watch's filters.
+//! Extracts the changes from a block's operations and applies the filters of a watch.
 
 use ledger_proof::{AppliedOperation, Transaction};
 use ledger_types::limits::CHANGE_FILTERS_MAX;
@@ -24,8 +24,8 @@ pub struct ChangeSelection {
 }
 
 impl ChangeSelection {
-    /// Reads the filters of a request. Errors: too many filters; one without a selector; text that no key can have; a
-    /// relation in a filter for entities.
+    /// Parses the filters of a request. Errors: too many filters, a filter without a selector, text that is invalid in
+    /// a key, or a relation in an entity filter.
     pub fn new(
         filters: Vec<v1::ChangeFilter>,
         include_values: bool,
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_nothing_is_left_out_and_filters_add_up() {
+    fn selection_omits_no_ops_and_unions_filters() {
         let entities = ["team/a", "user/a", "team/old"];
         let first = "document:1#viewer@user:1";
         let second = "document:2#editor@user:1";
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn values_and_expiries_come_along_if_wanted() {
+    fn selection_includes_values_and_expiries_on_request() {
         let selection = ChangeSelection::new(Vec::new(), true).expect("no filters");
         let changes: Vec<_> = selection.changes([transaction()].into_iter()).collect();
         let facts: Vec<_> =
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_that_say_nothing_or_too_much_are_refused() {
+    fn selection_rejects_invalid_filters() {
         let refused = |filter| ChangeSelection::new(vec![filter], false).expect_err("a bad filter");
         let nothing = v1::ChangeFilter { of: None, relation: Some("viewer".to_owned()) };
         assert_eq!(refused(nothing).field(), "filters[0].of");

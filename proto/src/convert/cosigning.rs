@@ -31,7 +31,7 @@ pub struct CosignInput {
 impl TryFrom<internal::CosignRequest> for CosignInput {
     type Error = ConvertError;
 
-    /// Errors: an ID or a root of another length, an empty log.
+    /// Errors: an ID or root of the wrong length, or an empty log.
     fn try_from(wire: internal::CosignRequest) -> Result<CosignInput, ConvertError> {
         let cluster = peers::known_cluster("cluster_id", &wire.cluster_id)?;
         let store = peers::store("store_id", &wire.store_id)?;
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_survives_the_wire_and_lacks_nothing() {
+    fn cosign_request_round_trips_and_rejects_invalid_fields() {
         let cosign = CosignInput {
             cluster: ClusterId([1; 16]),
             store: StoreId([2; 16]),
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_has_64_bytes() {
+    fn cosignature_must_have_64_bytes() {
         let wire = |len| internal::Cosigned { time: 9, signature: vec![7; len] };
         assert_eq!(cosigned(&wire(64)), Ok((9, [7; 64])));
         for len in [0, 63, 65] {

@@ -1,9 +1,10 @@
-//! What all conversions share: identifiers and digests, and the error that names an invalid field.
+//! Conversion of identifiers and digests, and the error type shared by all conversions.
 //!
-//! Owns the range of IDs on the wire: namespace and vault IDs are signed there and never negative. Also owns the format
-//! of client IDs that require a secret: `NAME#sha256:HASH`, where `HASH` is the first half of the secret's SHA-256 in
-//! hex digits. Such an ID contains all that is needed to check its secret, so the cluster stores nothing for it, and
-//! anybody who sees it, for example in blocks, cannot derive the secret.
+//! Namespace and vault IDs are signed integers on the wire and must not be negative.
+//!
+//! A client ID can be protected by a secret. It then has the format `NAME#sha256:HASH`, where `HASH` is the first half
+//! of the secret's SHA-256 in hex. The ID alone is enough to check the secret, so the cluster stores nothing for it,
+//! and the secret cannot be derived from an ID seen in a block.
 
 use ledger_proof::{DecodeError, hash};
 use ledger_types::access::AccessScope;
@@ -18,12 +19,11 @@ const VAULT: &str = "vault_id";
 const CLIENT: &str = "client_id";
 const SHARD: &str = "shard_id";
 
-/// The request metadata with the client's secret. Its name does not have the prefix that nodes reserve for themselves,
-/// so every node forwards it.
+/// The request metadata key for the client's secret. It lacks the prefix reserved for nodes, so every node forwards it.
 pub const CLIENT_SECRET: &str = "x-ledger-client-secret";
 /// Separates name and hash.
 const MARK: &str = "#sha256:";
-/// Digits of the hash.
+/// Number of hex digits in the hash.
 const HASH_LEN: usize = 32;
 /// Length that the hash adds to an ID.
 pub const GUARD_LEN: usize = MARK.len() + HASH_LEN;
@@ -50,30 +50,30 @@ pub enum ConvertError {
     OutOfRange { field: &'static str, value: u64, min: u64, max: u64 },
     #[error("{field} has the unknown value {value}")]
     UnknownValue { field: &'static str, value: i32 },
-    #[error("{field} and {other} are both set; a request has one of them")]
+    #[error("{field} and {other} are both set; set only one of them")]
     Both { field: &'static str, other: &'static str },
-    #[error("neither {field} nor {other} is set; a request has one of them")]
+    #[error("neither {field} nor {other} is set; set one of them")]
     Neither { field: &'static str, other: &'static str },
     /// The flag is explicitly false, which could be misread as the opposite condition.
-    #[error("{field} may be left out or true, not false")]
+    #[error("{field} must be true or unset")]
     NotTrue { field: &'static str },
-    #[error("{field} may not have the character {character:?}")]
+    #[error("{field} must not contain the character {character:?}")]
     IllegalCharacter { field: &'static str, character: char },
-    /// The value is one that this kind of cluster cannot honor.
+    /// The value is not supported by this implementation.
     #[error("{field} {problem}")]
     NotHere {
         field: &'static str,
-        /// What it must be instead, and why.
+        /// The required value and the reason.
         problem: &'static str,
     },
-    #[error("{field} is not for clients")]
+    #[error("{field} is reserved for internal use")]
     NotForClients { field: &'static str },
-    #[error("{field} is 0, the directory's own namespace, which cannot be written by clients")]
+    #[error("{field} is 0, the system namespace, which is read-only for clients")]
     DirectoryNamespace { field: &'static str },
     /// The bytes are not a canonical encoding.
     #[error("{field} is malformed: {source}")]
     NotCanonical { field: &'static str, source: DecodeError },
-    #[error("{field} and the message's other fields say different things")]
+    #[error("{field} is inconsistent with the other fields of the message")]
     Contradiction { field: &'static str },
     /// An item of a list is invalid.
     #[error("{list}[{index}]: {source}")]
@@ -139,7 +139,7 @@ pub(super) fn fixed<const LEN: usize>(
     bytes.try_into().map_err(wrong)
 }
 
-/// Refuses bytes longer than `max`.
+/// Rejects a length greater than `max`.
 pub(super) fn check_length(
     field: &'static str,
     len: usize,
@@ -151,7 +151,7 @@ pub(super) fn check_length(
     Ok(())
 }
 
-/// Refuses an empty list and one longer than `max`.
+/// Rejects a list that is empty or longer than `max`.
 pub(super) fn check_count(
     field: &'static str,
     count: usize,
@@ -195,7 +195,7 @@ pub fn named_vault_ref(
     }
 }
 
-/// Like [`vault_ref`], for a request that changes the vault: refuses the namespace of `_system`.
+/// Like [`vault_ref`], for a request that modifies the vault: rejects the namespace of `_system`.
 pub fn writable_vault_ref(
     namespace_id: Option<v1::NamespaceId>,
     vault_id: Option<v1::VaultId>,
@@ -218,8 +218,8 @@ pub fn optional_vault_ref(
     vault_ref(namespace_id, vault_id).map(Some)
 }
 
-/// Reads what a role is for, or what a request names: everything if both are omitted. Errors: a vault without its namespace,
-/// negative.
+/// Reads the scope of a role or request; the whole cluster if both IDs are omitted. Errors: a vault without its
+/// namespace, or a negative ID.
 pub fn access_scope(
     namespace_id: Option<v1::NamespaceId>,
     vault_id: Option<v1::VaultId>,

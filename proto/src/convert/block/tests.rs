@@ -1,4 +1,4 @@
-//! Blocks convert in both directions, and contradictions are refused.
+//! Tests that blocks round-trip and that inconsistent fields are rejected.
 
 use ledger_proof::{EntryPosition, Recovery, hash, transaction};
 use ledger_types::{Dedup, Outcome, TxId, VaultRef};
@@ -35,7 +35,7 @@ fn a_transaction() -> Transaction {
 }
 
 #[test]
-fn header_reads_back_and_its_fields_repeat_the_bytes() {
+fn header_round_trips_and_fields_match_canonical_bytes() {
     let wire = wire_header(&a_header(), "ledger-0");
     assert_eq!(wire.canonical.len(), 200);
     assert_eq!((wire.term, wire.committed_index, wire.height), (4, 5, 0));
@@ -49,7 +49,7 @@ fn header_reads_back_and_its_fields_repeat_the_bytes() {
 }
 
 #[test]
-fn header_whose_fields_differ_from_its_bytes_is_refused() {
+fn header_with_inconsistent_fields_is_rejected() {
     let wire = wire_header(&a_header(), "ledger-0");
     let other = Err(ConvertError::Contradiction { field: "canonical" });
     assert_eq!(header(&v1::BlockHeader { height: 1, ..wire.clone() }), other);
@@ -63,7 +63,7 @@ fn header_whose_fields_differ_from_its_bytes_is_refused() {
 }
 
 #[test]
-fn header_with_ids_beyond_the_wire_is_refused() {
+fn header_with_ids_beyond_int64_is_rejected() {
     let huge = BlockHeader { vault: VaultRef::new(u64::MAX, 1), ..a_header() };
     let canonical = huge.encode().to_vec();
     let wire = v1::BlockHeader { canonical, ..wire_header(&a_header(), "") };
@@ -71,7 +71,7 @@ fn header_with_ids_beyond_the_wire_is_refused() {
 }
 
 #[test]
-fn transaction_reads_back_and_a_recovery_is_in_the_bytes_only() {
+fn transaction_round_trips_with_recovery_only_in_canonical_bytes() {
     let wire = wire_transaction(a_transaction().encode()).unwrap();
     assert_eq!(wire.sequence, 11);
     assert_eq!(wire.operations.len(), 1);
@@ -81,7 +81,7 @@ fn transaction_reads_back_and_a_recovery_is_in_the_bytes_only() {
 }
 
 #[test]
-fn block_names_the_transaction_that_is_none() {
+fn block_error_names_malformed_transaction() {
     let good = a_transaction().encode();
     let block = wire_block(&a_header(), "n", vec![good.clone()]).unwrap();
     assert_eq!(block.transactions[0].canonical, good);
@@ -90,7 +90,7 @@ fn block_names_the_transaction_that_is_none() {
 }
 
 #[test]
-fn sides_of_every_leaf_lead_to_the_root() {
+fn path_of_every_leaf_leads_to_root() {
     for size in 1..=40_usize {
         let leaves: Vec<Digest> =
             (0..size).map(|index| transaction::tx_leaf(&index.to_be_bytes())).collect();
