@@ -2,11 +2,11 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-# The steps compete for cargo's lock and for the cores that the tests measure timeouts on.
+# Run serially: steps would compete for cargo's lock, and for the cores that timing-sensitive tests need.
 .NOTPARALLEL:
 
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
-# RocksDB is compiled by xtask/rocksdb-cxx.sh, which calls the compiler that you name and reports its progress.
+# RocksDB is compiled by xtask/rocksdb-cxx.sh, which calls the compiler in CXX, if set, and reports its progress.
 ifneq ($(filter environment command,$(origin CXX)),)
 export LEDGER_CXX ?= $(CXX)
 endif

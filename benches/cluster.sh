@@ -1,6 +1,6 @@
-# Servers and a load on this machine, for the measurements beside this file, which source it.
+# Helpers that run servers and a workload on this machine. The benchmark scripts in this directory source this file.
 #
-# Needs a built workspace (make build). Everything lies in a temporary directory and is removed at the end.
+# Needs a built workspace (make build). All data goes to a temporary directory that is removed on exit.
 set -euo pipefail
 
 binaries="${CARGO_TARGET_DIR:-$(dirname "${BASH_SOURCE[0]}")/../target}/release"
@@ -9,11 +9,11 @@ root="$(mktemp -d "${TMPDIR:-/tmp}/ledger-measurement-XXXXXX")"
 work="$root" port=7300
 declare -A pids=()
 export LEDGER_STATE_DIR="$root/client" RUST_LOG="${RUST_LOG:-info}"
-# Nodes that found the cluster, nodes that clients know, settings of all nodes, and vaults that the load uses.
+# Initial members, nodes that clients connect to, settings of all nodes, and vaults that the workload uses.
 founders=3 members=3 extra=() vaults=16
 # A command that starts each node, with its arguments.
 launcher=()
-# Longest time until a node serves. One with thousands of shards takes a while.
+# Timeout for a node to become ready. One with thousands of shards takes a while.
 ready_max_s=600
 
 fail() { echo "$*" >&2; exit 1; }
@@ -40,10 +40,10 @@ start() { # node number
     pids[$1]=$!
 }
 kill_node() { kill -9 "${pids[$1]}" && wait "${pids[$1]}" 2>/dev/null || true; unset "pids[$1]"; }
-metric() { # node, name: the sum of its lines
+metric() { # node, name: prints the sum over all label values
     curl -sf "127.0.0.1:$((port + 50 + $1))/metrics" | awk -v n="$2" '$1 == n || index($1, n "{") == 1 { s += $2 } END { printf "%.0f", s }'
 }
-ready() { # node: waits until it serves
+ready() { # node: waits until it is ready
     local begun="$SECONDS" url="127.0.0.1:$((port + 50 + $1))/readyz"
     until curl -sf "$url" >/dev/null; do
         kill -0 "${pids[$1]}" 2>/dev/null || fail "node $1 has ended: $(tail -n 3 "$work/node-$1.log")"
@@ -56,10 +56,10 @@ start_all() { local n; for ((n = 1; n <= founders; n++)); do start "$n"; done; f
 seconds_since() { awk -v a="$1" -v b="$(date +%s.%N)" 'BEGIN { printf "%.1f", b - a }'; }
 
 resident_mib() { awk '/VmRSS/ { printf "%d", $2 / 1024 }' "/proc/${pids[$1]}/status"; }
-processor_ms() { # node: processor time since its start
+processor_ms() { # node: prints its CPU time since it started
     awk -v hz="$(getconf CLK_TCK)" '{ printf "%d", ($14 + $15) * 1000 / hz }' "/proc/${pids[$1]}/stat"
 }
-idle_percent() { # node: share of a processor that it takes, over ten seconds
+idle_percent() { # node: prints its CPU usage over ten seconds
     local before; before="$(processor_ms "$1")"
     sleep 10
     awk -v a="$before" -v b="$(processor_ms "$1")" 'BEGIN { printf "%.1f", (b - a) / 100 }'

@@ -3,7 +3,7 @@
 #
 #   benches/idle.sh [SHARDS [SECONDS]]     10,000 shards, and 30 s for each measurement of CPU time, by default
 #
-# Needs a built workspace (make build). Everything lies in a temporary directory and is removed at the end.
+# Needs a built workspace (make build). All data goes to a temporary directory that is removed on exit.
 source "$(dirname "$0")/cluster.sh"
 
 shards="${1:-10000}" seconds="${2:-30}"

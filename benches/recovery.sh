@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
-# Measures how a cluster takes nodes back, or its data from a backup: three servers and a load on this machine.
+# Measures replica catch-up, restart and restore from backup, with three servers and a workload on this machine.
 #
-#   benches/recovery.sh away [SECONDS]     a node is stopped under load and comes back: once within the log's
-#                                          cap, once past it; the others' latency meanwhile
-#   benches/recovery.sh large [MEBIBYTES]  a node loses its disk; one group of that size is sent to it
-#   benches/recovery.sh log [SECONDS]      the size of the logs under steady load, one line a minute, with a node
-#                                          that is away a third of the time
-#   benches/recovery.sh groups [COUNT]     one node with that many groups and a million keys is started again; its
-#                                          memory and processor time without work
-#   benches/recovery.sh backup [KEYS]      a snapshot of a million entities: made, verified, restored into a new cluster,
-#                                          and there once more beside live data
+#   benches/recovery.sh away [SECONDS]     stops and restarts a node under load, once within the log's cap and once
+#                                          past it; reports the write latency meanwhile
+#   benches/recovery.sh large [MEBIBYTES]  wipes a node's disk and times the snapshot of a shard of that size
+#   benches/recovery.sh log [SECONDS]      prints the size of the logs every minute under steady load, with a node
+#                                          that is down a third of the time
+#   benches/recovery.sh groups [COUNT]     restarts one node with that many shards and a million keys; reports its
+#                                          idle memory and CPU time
+#   benches/recovery.sh backup [KEYS]      creates and verifies a snapshot of a million entities, restores it into a
+#                                          new cluster, and restores it again as a copy
 #
-# Needs a built workspace (make build). Everything lies in a temporary directory and is removed at the end.
+# Needs a built workspace (make build). All data goes to a temporary directory that is removed on exit.
 source "$(dirname "$0")/cluster.sh"
 
-behind() { # node: entries that it lacks over all groups, by the newest commit that any node knows
+behind() { # node: prints its lag in entries over all shards, relative to the highest commit index on any node
     cli status --groups -o json | jq --arg name "node-$1" '
         [.nodes[] | select(.reachable)] as $all
         | ([$all[].groups[]] | group_by(.group) | map({key: (.[0].group | tostring), value: (map(.commit_index) | max)}) | from_entries) as $commits
@@ -122,7 +122,7 @@ groups() {
     echo "first five seconds of writes to 16 vaults: $(p99 <"$work/first")"
 }
 
-timed() { # what it is, command
+timed() { # label, command
     local what="$1" begin
     shift
     begin="$(date +%s.%N)"
@@ -132,7 +132,7 @@ timed() { # what it is, command
 
 backup() {
     local keys="${1:-1000000}" items="$root/items.jsonl" file="$root/snapshot.tar.gz" n
-    # Values of 64 random characters, so that a snapshot does not shrink to nothing.
+    # Values of 64 random characters, so that the snapshot does not compress to almost nothing.
     head -c "$((keys * 32))" /dev/urandom | od -An -v -tx1 -w32 | tr -d ' ' |
         awk '{ printf "{\"key\":\"key-%09d\",\"value\":\"%s\"}\n", NR, $0 }' >"$items"
     start_all

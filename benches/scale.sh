@@ -1,24 +1,24 @@
 #!/usr/bin/env bash
-# Measures what more nodes and more shards bring and cost: servers and a load on this machine.
+# Measures the benefit and cost of adding nodes and shards, with servers and a workload on this machine.
 #
 #   benches/scale.sh nodes [PERCENT]   writes with 3 nodes and 8 shards, with 6 nodes, and with 32 shards; time and
-#                                      bytes until the cluster is even again, while clients write. Each node has
-#                                      PERCENT of a processor, 20 by default. Needs root and control groups.
+#                                      bytes until the cluster is balanced again under load. Each node is limited to
+#                                      PERCENT of a core, 20 by default. Needs root and cgroups.
 #
-# Needs a built workspace (make build). Everything lies in a temporary directory and is removed at the end.
+# Needs a built workspace (make build). All data goes to a temporary directory that is removed on exit.
 source "$(dirname "$0")/cluster.sh"
 source "$(dirname "$0")/cgroups.sh"
 
-# Longest time until a change has ended everywhere. Shards rest for ten minutes between two moves.
+# Timeout for a change to finish everywhere. A shard has a cooldown of ten minutes between two moves.
 even_max_s=2700
-# Longest time until a shard is split: its replicas may be on the move.
+# Timeout for a shard split, which may have to wait for a replica move.
 split_max_s=600
 
 processor_ms_of_all() { local n; for ((n = 1; n <= members; n++)); do processor_ms "$n"; echo; done; }
 
-# Writes as fast as the nodes answer. Prints the result, and how much of a processor each node used. Leaves the writes
-# a second in `rate`.
-measure() { # what it is, seconds
+# Writes at maximum throughput. Prints the result and each node's CPU usage, and stores the writes
+# per second in `rate`.
+measure() { # label, seconds
     load "${work_of_clients[@]}" --duration 5s --warmup 0s >/dev/null
     processor_ms_of_all >"$root/before"
     load "${work_of_clients[@]}" --duration "$2s" --warmup 0s >"$root/measured"
@@ -29,7 +29,7 @@ measure() { # what it is, seconds
     echo "  shards that each node leads:    $(cli node list -o json | jq -r '[.nodes[].leaders | tostring] | join(" ")')"
 }
 
-# Runs a command while clients write half of what the cluster can take, and tells how they fared.
+# Runs a command while clients write at half the cluster's capacity, and prints the clients' results.
 while_clients_write() {
     local loading
     touch "$root/writing"
@@ -43,14 +43,14 @@ while_clients_write() {
     jq -rs '"  meanwhile: \(map(.operations) | add) writes, \(map(.errors_total) | add) errors, p99 \(map(.latency_us.p99) | max / 1000) ms, longest \(map(.latency_us.max) | max / 1000) ms"' "$root/meanwhile"
 }
 
-# True if no shard changes, the planner, asked for everything that is left, has nothing to do, and leaders are even: nodes
-# that differ by two stay so. Prints what is left whenever that changes.
+# True if no shard is changing, the planner has no moves left, and leaders are balanced (a difference of
+# two is stable). Prints the remaining work whenever it changes.
 told=""
 is_even() {
     local changing left empty apart now
     changing="$(cli shard list -o json | jq '[.[] | select(.adding + .removing != [])] | length')" || changing="?"
     left="$(cli node drain node-1 --off --dry-run -o json | jq .moves_count)" || left="?"
-    # The planner knows nothing of a node that has not reported yet.
+    # The planner ignores a node until its first report.
     read -r empty apart < <(cli node list -o json |
         jq -r '.nodes | "\(map(select(.shards == 0)) | length) \(map(.leaders) | max - min)"') || empty="?" apart="?"
     now="$changing shards change, $left moves are left, $empty nodes are empty, leaders differ by $apart"
@@ -67,7 +67,7 @@ until_even() {
             cli node drain node-1 --off --dry-run >&2 || true
             fail "the cluster is not even after $even_max_s s: above are its shards, its nodes and the moves that are left"
         fi
-        # Each look costs the nodes a part of their small share.
+        # Each poll uses some of the nodes' small CPU quota.
         sleep 5
     done
 }
@@ -81,8 +81,8 @@ add_nodes() { # percent
     until_even
 }
 shards_with_vaults() { cli shard list -o json | jq '[.[] | select(.shard != 0 and .vaults > 0)] | length'; }
-# Splits a shard until there are so many. An attempt that a slow node or a moving replica stops has made some of them; the
-# next one makes the others.
+# Splits a shard until the target count is reached. An attempt that a slow node or a moving replica interrupts keeps
+# its progress, and the next one continues.
 split_shard() { # shard, shards afterwards
     local begun="$SECONDS" now
     while true; do
@@ -109,7 +109,7 @@ nodes() {
     vaults=64 work_of_clients=(--clients 512 --keys 1000)
     echo "$(nproc) processors; each node may use $percent % of one, which leaves room for six nodes and the load generator"
     start_all
-    # Most keys exist afterwards, so that there is something to copy.
+    # Populate most keys, so that there is data to copy.
     load --op batch --keys 1000 --clients 16 --duration 10s >/dev/null
     for n in 1 2 3; do limit_cpu "$n" "$percent"; done
     measure "3 nodes, 8 shards" "$seconds"

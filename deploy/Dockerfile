@@ -1,5 +1,5 @@
 # Builds the image that deploy/flux runs: docker build -f deploy/Dockerfile -t inferadb/ledger .
-# The programs' debug information: docker build -f deploy/Dockerfile --target debug --output debug .
+# To extract the debug information: docker build -f deploy/Dockerfile --target debug --output debug .
 ARG BUILD_IMAGE=rust:1.95-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
@@ -8,7 +8,7 @@ COPY xtask/setup.sh xtask/
 RUN xtask/setup.sh
 ENV CARGO_TARGET_DIR=/target
 
-# RocksDB alone, in the locked version: built again when Cargo.toml or Cargo.lock changes, not with every line of ours.
+# Builds only RocksDB, at the locked version. The layer is cached until Cargo.toml or Cargo.lock changes.
 FROM tools AS rocksdb
 WORKDIR /rocksdb
 COPY Cargo.toml Cargo.lock ./
@@ -35,8 +35,8 @@ RUN apt-get update --quiet=2 \
     && install --directory --owner=65532 --group=65532 /data
 COPY --from=build /image/ /
 USER 65532:65532
-# The root may be read-only, so the tool keeps what it verified beside other temporary files. There is no VOLUME: with one,
-# a pod without a mount at /data would get an empty directory at each restart, and nobody would notice.
+# The root file system may be read-only, so the CLI keeps its trust state in the temporary directory. There is no VOLUME:
+# with one, a pod without a mount at /data would silently get an empty directory at each restart.
 ENV LEDGER_STATE_DIR=/tmp/ledger
 EXPOSE 50051 9090
 STOPSIGNAL SIGTERM

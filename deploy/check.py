@@ -1,9 +1,9 @@
 """Checks rendered manifests, read from standard input, without a cluster. The argument names their environment.
 
-They must fit the schemas of the oldest Kubernetes that is supported and of the newest that the package
-kubernetes-validate knows. Workloads must have the labels that the platform demands before it admits them. Addresses of
-nodes that a container is given must be those of services, whatever kustomize has made of their names. Environments must
-have the processors, memory and disks that the operators' page promises.
+They must match the schemas of the oldest supported Kubernetes version and of the newest that kubernetes-validate
+knows. Workloads must have the labels that the platform's admission policy requires. Node addresses in a container's
+environment must refer to services, also after kustomize has renamed them. Each environment must have the CPU, memory
+and storage that the operators' page documents.
 """
 
 import pathlib
@@ -17,9 +17,9 @@ OLDEST = "1.27"
 NEWEST = kubernetes_validate.latest_version()
 PAGE = pathlib.Path(__file__).parent.parent / "docs/operations/deployment.md"
 ENVIRONMENTS = {"base", "dev", "staging", "production"}
-# The storage class that the page tells operators to create.
+# The storage class that the operators' page asks for.
 STORAGE_CLASSES = {"production": "ledger-storage"}
-# Where the platform wants the images of these environments to come from.
+# The registry that the platform requires for these environments.
 REGISTRY = "ghcr.io/inferadb/"
 PLATFORM_ENVIRONMENTS = {"production", "staging"}
 WORKLOADS = {"CronJob", "DaemonSet", "Deployment", "Job", "StatefulSet"}
@@ -33,7 +33,7 @@ def ports(manifests):
 
 
 def unknown_addresses(container, known):
-    """The node addresses in a container's environment that lead to no service. Kubernetes replaces $(NAME) there."""
+    """The node addresses in a container's environment that match no service. Kubernetes expands $(NAME) there."""
     environment = {}
     for variable in container.get("env", []):
         value = variable.get("value", "")
@@ -43,7 +43,7 @@ def unknown_addresses(container, known):
 
 
 def promised(environment):
-    """CPU, memory and storage of a node in this environment, as the page has them; None if it has no such row."""
+    """The documented CPU, memory and storage of a node in this environment; None if the page has no such row."""
     for line in PAGE.read_text(encoding="utf-8").splitlines():
         names, *sizes = [cell.strip() for cell in line.strip("|").split("|")]
         if len(sizes) == 3 and f"`{environment}`" in names.split(", "):
@@ -52,7 +52,7 @@ def promised(environment):
 
 
 def wrong_sizes(manifests, environment):
-    """What the environment's nodes have, if it is not what the page promises."""
+    """The resources of the environment's nodes, if they differ from the documented ones."""
     nodes = next(each["spec"] for each in manifests if each["kind"] == "StatefulSet")
     resources = nodes["template"]["spec"]["containers"][0]["resources"]
     claim = nodes["volumeClaimTemplates"][0]["spec"]

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Renders the manifests of every environment and checks them without a cluster, see check.py. The schemas come from a
-# Python package below the target directory. Where kubectl or the package cannot be had, this says so and checks less.
+# Renders the manifests of every environment and checks them without a cluster; see check.py. The schemas come from a
+# Python package in the target directory. If kubectl or the package is unavailable, those checks are reported as skipped.
 set -euo pipefail
 
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
@@ -10,7 +10,7 @@ package=kubernetes-validate==1.37.0
 skip="$here/../xtask/skip.sh"
 
 install_schemas() {
-    # Another Python cannot load what this one's pip has installed.
+    # Packages installed by one Python version cannot be loaded by another.
     local installed="$package for $python"
     [[ -e "$directory/done" && "$(<"$directory/done")" == "$installed" ]] && return
     rm -rf "$directory"

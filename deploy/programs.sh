@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Copies the server and its tools into a directory as they go into an image: stripped, and for each a file NAME.debug in
-# another directory, which debuggers and `addr2line` find by the link in the program.
+# Copies the stripped server and CLI binaries into a directory for the image. Their debug information goes to NAME.debug
+# in another directory, which debuggers and `addr2line` find through the binary's debug link.
 set -euo pipefail
 
 if (($# != 3)); then
@@ -14,7 +14,7 @@ for name in ledger ledger-cli; do
     objcopy --only-keep-debug "$build/$name" "$debug/$name.debug"
     objcopy --strip-all --add-gnu-debuglink="$debug/$name.debug" "$build/$name" "$programs/$name"
 done
-# The tool's other names: for operators, and as a stand-in for grpcurl.
+# The CLI's aliases: one for operators, and one that replaces grpcurl.
 for name in ledger-admin grpcurl; do
     ln --symbolic --force ledger-cli "$programs/$name"
 done

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Lints the protocol files with buf, and compares them with the last release. buf is put below the target directory. It is
-# not needed: without npm or the network this says so and checks nothing.
+# Lints the .proto files with buf, and checks them for breaking changes since the last release. buf is installed into the
+# target directory. If it cannot be installed, the check is reported as skipped.
 set -euo pipefail
 
 version=1.75.0

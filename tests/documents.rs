@@ -1,19 +1,19 @@
-//! The command lines in the repository's documents, for tests that parse or run them.
+//! Extracts the command lines from the repository's documentation, for tests that parse or run them.
 //!
-//! Owns what counts as a command line: one of our programs, in a block of code or in back quotes.
+//! A command line is an invocation of one of our binaries, in a code block or in backticks.
 
 use std::path::Path;
 
 use crate::repository_file;
 
-/// What a command line begins with.
+/// The prefixes that identify a command line.
 const PROGRAMS: [&str; 4] = ["ledger-cli ", "ledger-admin ", "grpcurl ", "ledger config "];
-/// Directories without documents of ours.
+/// Directories that contain only generated or third-party files.
 const LEFT_OUT: [&str; 2] = ["target", "node_modules"];
-/// Documents about the past, in which commands may be old.
+/// Historical documents, whose commands may be outdated.
 const HISTORY: [&str; 3] = ["CHANGELOG.md", "FINDINGS.md", "docs/decisions"];
 
-/// Words in documents that stand for something, with values that a command accepts.
+/// Placeholders used in the documentation, with values that the commands accept.
 pub const COMMAND_PLACEHOLDERS: [(&str, &str); 8] = [
     ("VAULT", "1"),
     ("ID", "1"),
@@ -28,18 +28,18 @@ pub const COMMAND_PLACEHOLDERS: [(&str, &str); 8] = [
 /// A command line in a document.
 #[derive(Clone, Debug)]
 pub struct DocumentedLine {
-    /// The document and the line in it.
+    /// The document's path and the line number.
     pub place: String,
-    /// The command as a shell takes it, without a comment behind it.
+    /// The command as passed to a shell, without a trailing comment.
     pub text: String,
-    /// It is in a block of code, so it must be complete. One in a sentence may leave out what is required.
+    /// The command is in a code block, so it must be complete. An inline one may omit required arguments.
     pub is_in_block: bool,
 }
 
 impl DocumentedLine {
-    /// The words of the command alone, with these replaced that stand for something.
+    /// The command's words, with placeholders substituted.
     pub fn words(&self, placeholders: &[(&str, &str)]) -> Vec<String> {
-        // What a shell puts there is one word, and what it does with the output is no part of the command.
+        // A command substitution counts as one word. Redirections and pipes are not part of the command.
         let mut text = self.text.clone();
         while let Some((before, rest)) = text.clone().split_once("$(") {
             let after = rest.split_once(')').map_or("", |(_, after)| after);
@@ -49,7 +49,7 @@ impl DocumentedLine {
         command.filter(|word| !word.is_empty()).map(|word| filled(word, placeholders)).collect()
     }
 
-    /// The command for a shell, with these words replaced that stand for something.
+    /// The shell command, with placeholders substituted.
     pub fn shell(&self, placeholders: &[(&str, &str)]) -> String {
         let words = self.text.split(' ').map(|word| filled(word, placeholders));
         words.collect::<Vec<_>>().join(" ")
@@ -61,7 +61,7 @@ fn filled(word: &str, placeholders: &[(&str, &str)]) -> String {
     found.map_or(word, |(_, value)| value).to_owned()
 }
 
-/// All command lines of all documents, by the names of the documents.
+/// The command lines of all documents, ordered by path.
 pub fn command_lines() -> Vec<DocumentedLine> {
     let mut lines = Vec::new();
     read_directory(&repository_file(""), &mut lines);
@@ -105,12 +105,12 @@ fn read_document(document: &str, text: &str, lines: &mut Vec<DocumentedLine>) {
     }
 }
 
-/// The command in a line of code, from the name of the program on: what is before it runs it in a pod, for example.
+/// The command in a line of code, starting at the binary's name. Drops any prefix, such as `kubectl exec`.
 fn command(code: &str) -> Option<String> {
     let starts = PROGRAMS.iter().filter_map(|program| code.find(program));
     let command = &code[starts.min()?..];
     let command = command.split(" #").next().unwrap_or(command).trim_end();
-    // Of a line such as `source <(command)`.
+    // Strip the closing parenthesis of `source <(command)`.
     let command = if code.contains("<(") { command.trim_end_matches(')') } else { command };
     Some(command.to_owned())
 }

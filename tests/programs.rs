@@ -31,21 +31,21 @@ pub fn server_program() -> &'static Path {
     &PROGRAM
 }
 
-/// The command-line tool. Panics if it fails to build.
+/// The CLI. Panics if it fails to build.
 pub fn tool_program() -> &'static Path {
     static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| PROGRAM_DIRECTORY.join("ledger-cli"));
     &PROGRAM
 }
 
-/// A command with its own network, mounts and process IDs. Everything that it starts ends with it. Only root may run it.
+/// A command in private network, mount and PID namespaces. All its children exit with it. Requires root.
 fn isolated_command() -> Command {
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
     command
 }
 
-/// Runs an ignored test of this program with its own network, mounts and process IDs, and returns what it prints. `None`
-/// if that is impossible here, or if this line of a shell fails there: the test is then reported as skipped.
+/// Runs an ignored test of this binary in private network, mount and PID namespaces, and returns its stderr. Returns
+/// `None` and reports a skip if the namespaces cannot be created or the shell command `needed` fails in them.
 pub fn run_isolated(test: &str, needed: &str) -> Option<String> {
     let missing = match isolated_command().args(["sh", "-c", needed]).output() {
         Ok(tried) if tried.status.success() => None,
@@ -81,7 +81,7 @@ pub fn is_isolated() -> bool {
     std::env::var_os(ISOLATED_VARIABLE).is_some()
 }
 
-/// The same command with a terminal for its input and output. What it prints there, errors too, is standard output here.
+/// Wraps a command so that it runs on a pseudo-terminal. Its stdout and stderr both become the wrapper's stdout.
 pub fn on_terminal(command: &Command) -> Command {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     let words = words.map(|word| format!("'{}'", word.to_string_lossy().replace('\'', "'\\''")));

@@ -1,5 +1,6 @@
-//! `ledger-cli` as a separate process, against nodes simulated by the test: they lie, stop halfway, or do not answer.
-//! Proofs, signatures and connections are real; no server of the product is involved.
+//! Runs `ledger-cli` as a process against fake nodes that lie, stop midway or do not respond.
+//!
+//! Proofs, signatures and connections are real, but no real server is involved.
 
 mod documents;
 mod exports;

@@ -1,22 +1,22 @@
 #!/usr/bin/env bash
-# The C++ compiler that librocksdb-sys is built with: .cargo/config.toml puts it into CXX, unless you have set that.
+# The C++ compiler wrapper that builds librocksdb-sys. .cargo/config.toml sets CXX to it, unless CXX is already set.
 #
-# RocksDB has about 340 small source files, and most of the time of each goes into the same headers. Files that lie side
-# by side are therefore compiled as one: the first of a group brings the code of all, the others become empty objects.
+# RocksDB has about 340 small source files, which spend most of their compile time on the same headers. Adjacent files are
+# therefore compiled as a unity build: a group's first object contains the code of all, and the others are empty.
 # The files in rocksdb-unused.txt, whose code the linker would discard, become empty objects too.
-# Finished groups are kept outside the clone and the target directory, so no build compiles them twice.
+# Compiled groups are cached outside the clone and the target directory, so no build compiles them twice.
 #
-# Sources, definitions and flags are those that the crate's own build script passes, plus hardware CRC32C. Files of other crates, and what
-# build scripts ask a compiler, go to the real compiler as they are. Left out are debug information and the optimization
-# level of the cargo profile: a store that is compiled for debugging helps nobody, and all profiles share one.
+# Sources, definitions and flags come from the crate's build script, plus hardware CRC32C. Files of other crates and
+# compiler probes are passed to the real compiler unchanged. Debug information and the cargo profile's optimization
+# level are ignored: an unoptimized store is of no use, and all profiles share one build.
 #
 # LEDGER_CXX            the real compiler (default: clang++, else g++, else c++)
-# LEDGER_ROCKSDB_CACHE  where finished groups are kept (default: ~/.cache/inferadb-ledger/rocksdb)
+# LEDGER_ROCKSDB_CACHE  the cache directory for compiled groups (default: ~/.cache/inferadb-ledger/rocksdb)
 # LEDGER_PROGRESS_FD    an open file descriptor that progress is written to
 set -euo pipefail
 
 readonly GROUPS_WANTED=10
-# What the headers cost the compiler, in bytes of a file's own text.
+# The compile cost of the headers, expressed as equivalent bytes of source.
 readonly HEADER_COST_BYTES=20000
 readonly SOURCE_LIST=rocksdb_lib_sources.txt
 readonly UNUSED_SOURCES="$(dirname "${BASH_SOURCE[0]}")/rocksdb-unused.txt"
@@ -55,7 +55,7 @@ headers() {
     find rocksdb -name '*.h' -print0 | sort -z | xargs -0 cat
 }
 
-# Prints the groups, a line each: names of files that follow one another in the crate's list, about equal in cost.
+# Prints one group per line: consecutive files from the crate's list, with roughly equal cost per group.
 plan_groups() {
     grep -vf <(sed -n 's/^[a-z]/^&/p' "$UNUSED_SOURCES") $SOURCE_LIST | sed 's|^|rocksdb/|' | xargs wc -c |
         awk -v wanted=$GROUPS_WANTED -v header=$HEADER_COST_BYTES '
@@ -76,7 +76,7 @@ say() {
     [[ -z "${LEDGER_PROGRESS_FD:-}" ]] || { echo "$*" >&"$LEDGER_PROGRESS_FD"; } 2>/dev/null || true
 }
 
-# Notes how a group was had, and says how far this run of the build script is unless nothing had to be compiled.
+# Records whether a group was compiled or cached, and prints the progress unless everything came from the cache.
 report_progress() { # compiled | kept
     local groups finished compiled elapsed_s message
     echo "$1" >>"$progress"
@@ -92,7 +92,7 @@ report_progress() { # compiled | kept
     say "$message"
 }
 
-# Compiles the files into one object, each by itself.
+# Compiles the files separately and combines them into one object.
 compile_one_by_one() { # OBJECT FILE...
     local output="$1" parts=() file
     shift
@@ -129,7 +129,7 @@ if [[ -z "$object" ]] || ! is_rocksdb_source "$source_file"; then
     exec "$compiler" "$@"
 fi
 
-# The first file that is compiled writes the plan of this run of the build script, which is our parent process.
+# The first invocation writes the plan for this run of the build script, which is our parent process.
 plan="$OUT_DIR/rocksdb-plan.$PPID"
 progress="$OUT_DIR/rocksdb-progress.$PPID"
 if [[ ! -f "$plan" ]]; then
@@ -142,7 +142,7 @@ if [[ "${group[0]:-}" != "$source_file" ]]; then
     exec "$compiler" -x c++ -c /dev/null -o "$object"
 fi
 
-# Paths into a target directory stay out of the cache's key; the headers that lie there are part of it.
+# The cache key excludes paths into a target directory, but includes the contents of the headers there.
 flags=(-O2 -w $(crc_flags)) key=("$CARGO_PKG_VERSION" "$(crc_flags)" "$(cat "${group[@]}" | digest)" "$(headers | digest)") previous=""
 for argument in "$@"; do
     case "$previous $argument" in
@@ -165,7 +165,7 @@ done
 
 cache="${LEDGER_ROCKSDB_CACHE:-${XDG_CACHE_HOME:-${HOME:-/tmp}/.cache}/inferadb-ledger/rocksdb}"
 if ! mkdir -p "$cache" 2>/dev/null || [[ ! -w "$cache" ]]; then
-    # Said once, and not for each group.
+    # Print this once, not for each group.
     [[ -f "$progress.told" ]] || say "RocksDB: nothing can be kept in $cache, so other builds compile it again"
     touch "$progress.told"
     cache="$OUT_DIR/rocksdb-groups"
@@ -174,7 +174,7 @@ fi
 finished="$cache/$({ "$compiler" --version && printf '%s\n' "${key[@]}"; } | digest).o"
 how=kept
 if [[ ! -f "$finished" ]]; then
-    # Only a whole object gets the name that other builds look for.
+    # Rename atomically, so that other builds never see a partial object.
     work="$(mktemp -d "$cache/unfinished.XXXXXX")"
     trap 'rm -rf "$work"' EXIT
     trap 'exit 1' HUP INT TERM

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Checks for the tools that building needs, and installs what is missing where it may: as root on a
-# system with apt-get. Elsewhere it says what to install and fails. Asks nothing.
+# Checks for the build tools, and installs missing ones when run as root on a system with apt-get.
+# Otherwise it prints what to install and fails. Non-interactive.
 # With --browser, also installs Chromium for the web page's test, which is reported as skipped without it.
 set -euo pipefail
 
-# Where bindgen looks for the library when LIBCLANG_PATH does not say.
+# The directories that bindgen searches when LIBCLANG_PATH is not set.
 has_libclang() {
     local directories=() directory library
     if [[ -n "${LIBCLANG_PATH:-}" ]]; then
@@ -33,7 +33,7 @@ missing_packages() {
     command -v make >/dev/null || echo make
 }
 
-# RocksDB, which most of a first build goes into, is kept from then on: see rocksdb-cxx.sh.
+# RocksDB takes most of the first build and is cached afterwards; see rocksdb-cxx.sh.
 has_rocksdb() {
     local cache="${LEDGER_ROCKSDB_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/inferadb-ledger/rocksdb}"
     [[ -n "${ROCKSDB_LIB_DIR:-}" ]] || compgen -G "$cache/*.o" >/dev/null
@@ -57,7 +57,7 @@ may_install() {
 install_packages() {
     export DEBIAN_FRONTEND=noninteractive
     local install=(apt-get install --yes --quiet=2 --no-install-recommends "$@")
-    # The lists of a fresh image are empty; refreshing them takes a while, so try without first.
+    # A fresh image has no package lists. Updating them is slow, so try without first.
     "${install[@]}" </dev/null >/dev/null 2>&1 || {
         apt-get update --quiet=2 </dev/null
         "${install[@]}" </dev/null >/dev/null
@@ -69,7 +69,7 @@ if ! command -v cargo >/dev/null; then
     exit 1
 fi
 
-# The bash of macOS has no mapfile. `read` fails at the end of its input, after it has read all.
+# The bash of macOS has no mapfile. `read` returns non-zero at the end of its input, after reading all of it.
 read -r -d '' -a missing < <(missing_packages) || true
 if may_install; then
     read -r -d '' -a missing < <(missing_packages; wanted_packages) || true

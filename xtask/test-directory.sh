@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Prints where tests keep their temporary files. In memory if there is plenty of it: the tests start hundreds of
-# servers that sync every write, and a slow disk would make them wait for elections that no test is about.
-# What a loss of power leaves behind is tested on file systems of the tests' own, wherever this is.
+# Prints the directory for temporary test files: a tmpfs if it has enough free space. The tests start hundreds of
+# servers that sync every write, and a slow disk would cause spurious elections.
+# Power loss is tested on separate loop-mounted file systems, wherever this directory is.
 set -euo pipefail
 
 need_kib=$((8 << 20))

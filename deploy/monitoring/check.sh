@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Tests the rules with promtool, asks Prometheus every query of the dashboard, and compares the rules with their page.
-# Where Prometheus is missing, Debian's package is unpacked below the target directory, without its service. Where that
-# fails, this says so and tests less.
+# Tests the rules with promtool, runs every dashboard query against Prometheus, and compares the rules with their page.
+# If Prometheus is missing, Debian's package is unpacked into the target directory, without its service. If that
+# fails, the affected checks are reported as skipped.
 set -euo pipefail
 
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
@@ -19,7 +19,7 @@ unpack_prometheus() {
     mkdir -p "$directory"
     (
         cd "$directory" || exit
-        # The lists of a fresh image are empty; refreshing them takes a while and needs root, so try without first.
+        # A fresh image has no package lists. Updating them is slow and needs root, so try without first.
         download=(timeout 120 apt-get download prometheus)
         "${download[@]}" || { timeout 120 apt-get update && "${download[@]}"; } || exit
         dpkg --extract prometheus_*.deb . && rm prometheus_*.deb

@@ -14,5 +14,5 @@ configMapGenerator:
     files: [ledger.json=dashboard.json]
     options:
       labels:
-        # What the sidecar of Grafana's chart looks for.
+        # The label that the sidecar of Grafana's Helm chart selects.
         grafana_dashboard: "1"

@@ -5,14 +5,14 @@ set -euo pipefail
 
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 checkers="${CARGO_TARGET_DIR:-$here/../../target}/checkers"
-# Long enough for a slow line, short enough to start without one.
+# Long enough for a slow network, short enough not to stall an offline run.
 patience=(timeout 120)
 
 say() {
     echo "checkers: $*" >&2
 }
 
-# Whether what is installed in directory $1 is what the file $2 asks for.
+# Whether the installation in directory $1 is up to date with the file $2.
 is_installed() {
     cmp --silent "$here/$2" "$1/$2" && [[ -e "$1/done" ]]
 }

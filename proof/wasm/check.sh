@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Builds the verification side for WebAssembly and runs it in Node on golden vectors. What it needs and
-# cannot have (the target of rustc, Node, the network to fetch the target) makes it say so and succeed.
+# Builds the verifier for WebAssembly and runs it in Node on the golden vectors. If the Rust target or Node is
+# missing and cannot be installed, the check is reported as skipped.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 target=wasm32-unknown-unknown
 target_directory="${CARGO_TARGET_DIR:-target}"
-# Long enough for a slow line, short enough to start without one.
+# Long enough for a slow network, short enough not to stall an offline run.
 patience=(timeout 120)
 
 skip() {

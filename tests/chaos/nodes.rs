@@ -195,7 +195,7 @@ impl Nodes {
     pub(crate) fn snapshots_installed(&self) -> u64 {
         let installed = |file: PathBuf| {
             let text = std::fs::read_to_string(file).unwrap_or_default();
-            text.matches("snapshot installed").count() as u64
+            text.matches("installed snapshot").count() as u64
         };
         self.log_files().into_iter().map(installed).sum()
     }

@@ -121,7 +121,7 @@ async fn authorization_enforces_grants() {
     tool.says(&format!("access grant writer plaintext -n acme -v {}", own.vault));
     tool.refuses("access enable", 1, &["could not open the cluster again"]);
     tool.says("access enable --tls certs/admin");
-    tool.refuses("access remove cert:admin --tls certs/admin", 1, &["nobody could administer"]);
+    tool.refuses("access remove cert:admin --tls certs/admin", 1, &["permanent cluster-wide admin"]);
 
     // Every node treats plaintext clients as writers of one vault.
     for server in &cluster.servers {
@@ -195,7 +195,7 @@ async fn restarted_node_rejects_clients_until_it_learns_the_access_mode() {
     (0..2).for_each(|number| cluster.servers[number].kill());
     cluster.servers[2].resume().unwrap();
     let refused = async || match cluster.node(2).status().await {
-        Err(status) if status.contains("who may do what") => Ok(()),
+        Err(status) if status.contains("authorization state is not loaded") => Ok(()),
         other => Err(format!("{other:?}")),
     };
     eventually("the node does not trust its stale metadata", refused).await;

@@ -475,7 +475,7 @@ async fn restore_reverts_mistakes_in_live_cluster() {
     create.env_remove("LEDGER_STATE_DIR").env("LEDGER_DATA_DIR", &data);
     let output = create.output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success() && said.contains("copy it away"), "{said}");
+    assert!(output.status.success() && said.contains("copy it elsewhere"), "{said}");
     let piped = tool.command("snapshot create - -n acme -v 1").output().unwrap();
     std::fs::write(tool.folder.join("piped.tar.gz"), piped.stdout).unwrap();
     tool.json("snapshot verify piped.tar.gz");

@@ -33,7 +33,7 @@ async fn sigterm_during_startup_exits_cleanly() {
     let root = cluster.directory("early");
     let mut server = Server::start(plan(server_program(), &root, 1).unwrap().remove(0)).unwrap();
     for (starts, delay_ms) in (1..).zip(EARLY_STOPS_MS) {
-        wait_logged(&server, "node starts", starts).await;
+        wait_logged(&server, "starting node", starts).await;
         // The sleep is deliberate: each delay delivers the signal in a different phase of startup.
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         let status = server.stop().await.unwrap();
@@ -49,7 +49,7 @@ async fn data_directory_is_bound_to_one_process_and_name() {
     let mut second = cluster.spare("second");
     second.data_dir.clone_from(&cluster.servers[0].spec().data_dir);
     let said = refusal_to_start(second).await;
-    assert!(said.contains("another server runs on this data directory"), "{said}");
+    assert!(said.contains("data directory is in use by another server"), "{said}");
     cluster.assert_ready().await;
     cluster.node(0).put(vault, "still", b"here").await.unwrap();
     let own = cluster.servers[0].spec().name.clone();
@@ -71,7 +71,7 @@ async fn data_directory_is_bound_to_one_process_and_name() {
     assert_ne!(newer, written, "{written}");
     std::fs::write(&identity, newer).unwrap();
     let said = refusal_to_start(cluster.servers[0].spec().clone()).await;
-    assert!(said.contains("format 2") && said.contains("reads up to 1"), "{said}");
+    assert!(said.contains("format version 2") && said.contains("only up to 1"), "{said}");
     std::fs::write(&identity, written).unwrap();
     cluster.resume(0).await;
     assert_eq!(cluster.node(0).read(vault, "still").await.unwrap().unwrap(), b"here");

@@ -304,6 +304,6 @@ async fn import_resume_rejects_changed_file() {
     killed.wait().unwrap();
     let changed = bench.read("many.csv").replacen("user:3\n", "user:x\n", 1);
     bench.write("many.csv", &changed);
-    bench.tool.refuses(&line, 1, &["is not the file of which a part was imported"]);
+    bench.tool.refuses(&line, 1, &["has changed since it was partially imported"]);
     bench.tool.refuses(&bench.line("import", 0, "many.csv --chunk-items 7"), 1, &["is unfinished"]);
 }

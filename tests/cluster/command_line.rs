@@ -352,7 +352,7 @@ async fn demo_passes_its_checks() {
     for part in [
         "1 800 relationships acknowledged",
         "proved absent",
-        "it is refused",
+        "it is rejected",
         "SIGKILL",
         "the same on all nodes",
         "No single node",

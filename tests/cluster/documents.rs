@@ -14,64 +14,64 @@ use super::harness::*;
 
 /// Commands that need more nodes, another cluster or interactive confirmation, with the tests that run them.
 const ELSEWHERE: [(&str, &str); 20] = [
-    ("ledger-admin access enable --tls certs/admin", "a_closed_cluster_obeys_its_grants"),
-    ("ledger-admin access whoami --tls certs/writer", "a_closed_cluster_obeys_its_grants"),
+    ("ledger-admin access enable --tls certs/admin", "authorization_enforces_grants"),
+    ("ledger-admin access whoami --tls certs/writer", "authorization_enforces_grants"),
     (
         "ledger-admin access remove cert:writer -n acme -v 1 --tls certs/admin",
-        "a_closed_cluster_obeys_its_grants",
+        "authorization_enforces_grants",
     ),
-    ("ledger-admin access disable --data-dir /data", "a_closed_cluster_obeys_its_grants"),
-    ("ledger-admin certs dev certs", "a_closed_cluster_obeys_its_grants"),
+    ("ledger-admin access disable --data-dir /data", "authorization_enforces_grants"),
+    ("ledger-admin certs dev certs", "authorization_enforces_grants"),
     (
         "ledger-cli vault move 7/3 --shard 9 --dry-run",
-        "vaults_move_to_other_nodes_though_the_leader_of_the_metadata_is_lost",
+        "relocation_survives_loss_of_system_leader",
     ),
     (
         "ledger-cli vault move 7/3 --shard 9 --wait",
-        "vaults_move_to_other_nodes_though_the_leader_of_the_metadata_is_lost",
+        "relocation_survives_loss_of_system_leader",
     ),
     (
         "ledger-admin recover-quorum --lost NODES",
-        "a_cluster_that_lost_most_nodes_goes_on_with_the_last_one",
+        "quorum_recovery_resumes_cluster_from_last_node",
     ),
     (
         "ledger-admin recover-quorum --lost 1,2",
-        "a_cluster_that_lost_most_nodes_goes_on_with_the_last_one",
+        "quorum_recovery_resumes_cluster_from_last_node",
     ),
     (
         "ledger-admin recover-quorum --lost 1,2 --confirm CLUSTER_ID",
-        "a_cluster_that_lost_most_nodes_goes_on_with_the_last_one",
+        "quorum_recovery_resumes_cluster_from_last_node",
     ),
     (
         "ledger-cli node decommission 3 4 --wait --yes",
-        "surplus_nodes_leave_and_come_back_with_their_old_directories",
+        "decommissioned_nodes_rejoin_with_old_data_directories",
     ),
     (
         "ledger-cli node drain 2 --wait",
-        "nodes_that_are_ended_together_stay_until_no_shard_needs_them",
+        "shutdown_of_several_nodes_waits_until_shards_keep_quorum",
     ),
     (
         "ledger-cli node drain NAME --wait",
-        "nodes_that_are_ended_together_stay_until_no_shard_needs_them",
+        "shutdown_of_several_nodes_waits_until_shards_keep_quorum",
     ),
     (
         "ledger-cli cluster set replication-factor 5",
-        "surplus_nodes_leave_and_come_back_with_their_old_directories",
+        "decommissioned_nodes_rejoin_with_old_data_directories",
     ),
-    ("ledger-cli shard split S --into K", "a_shard_is_split_and_removed_while_clients_write"),
-    ("ledger-cli shard remove S --into X", "a_shard_is_split_and_removed_while_clients_write"),
+    ("ledger-cli shard split S --into K", "shard_split_and_merge_under_load"),
+    ("ledger-cli shard remove S --into X", "shard_split_and_merge_under_load"),
     (
         "ledger-cli vault move NS/V --shard X",
-        "a_hand_over_goes_on_from_every_step_or_leaves_the_vault",
+        "vault_move_resumes_or_aborts_at_every_step",
     ),
-    ("ledger-cli snapshot restore snapshot.tar.gz", "a_lost_cluster_comes_back_with_its_history"),
+    ("ledger-cli snapshot restore snapshot.tar.gz", "restore_rebuilds_lost_cluster_with_history"),
     (
         "ledger-cli vault delete -n NAMESPACE -v VAULT",
-        "the_command_line_tool_does_its_work_from_end_to_end",
+        "cli_works_end_to_end",
     ),
     (
         "ledger-cli namespace delete NAMESPACE",
-        "the_command_line_tool_does_its_work_from_end_to_end",
+        "cli_works_end_to_end",
     ),
 ];
 

@@ -335,18 +335,18 @@ async fn impossible_cluster_changes_are_rejected_with_reason() {
     let cluster = Cluster::start_with(3, &[SPEED]).await;
     let tool = Tool::of(&cluster);
     let refusals = [
-        ("node decommission 0 --yes", "lower that first with `cluster set replication-factor`"),
-        ("node drain 0 1 2", "no node would be left"),
+        ("node decommission 0 --yes", "lower it first with `cluster set replication-factor`"),
+        ("node drain 0 1 2", "cannot remove the last active node"),
         ("cluster set replication-factor 4", "must be odd"),
-        ("cluster set replication-factor 5", "3 nodes would be left"),
+        ("cluster set replication-factor 5", "3 nodes would remain"),
     ];
     for (line, expected) in refusals {
         let said = tool.fails(line, 1);
         assert!(said.contains("CHANGE_REFUSED") && said.contains(expected), "{line}: {said}");
     }
-    tool.refuses("node drain 7", 64, &["no node is named 7; there are 0, 1, 2"]);
+    tool.refuses("node drain 7", 64, &["no node is named 7; known nodes: 0, 1, 2"]);
     tool.refuses("node drain zone:east", 64, &["no node has a zone"]);
-    tool.refuses("node decommission 0", 64, &["give --yes"]);
+    tool.refuses("node decommission 0", 64, &["confirm with --yes"]);
 
     let listed = placed("nodes are listed", || async { tool.try_json("node list") }).await;
     let names: Vec<&Value> =

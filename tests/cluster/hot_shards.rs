@@ -29,7 +29,7 @@ async fn hot_shard_splits_automatically_once_two_vaults_are_busy() {
     })
     .await;
     let said = placed("it is listed", || async { tool.tries("shard list --hot") }).await;
-    assert!(said.contains(&format!("vault {name} takes most")), "{said}");
+    assert!(said.contains(&format!("vault {name} dominates the load")), "{said}");
 
     let mut second = Load::start(&client, &vaults[1..], WRITERS);
     placed("the shard is split", || async {

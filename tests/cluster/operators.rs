@@ -91,7 +91,7 @@ async fn a_node_steps_down(cluster: &Cluster, operator: &Operator) {
     let again = operator.says(&format!("ledger-admin stepdown --node {leader}"), 0);
     assert!(again.contains("leads none"), "{again}");
     let (code, _, complaint) = operator.runs("ledger-admin stepdown --node 7");
-    assert!(code == 64 && complaint.contains("the nodes are 0, 1, 2"), "{complaint}");
+    assert!(code == 64 && complaint.contains("known nodes: 0, 1, 2"), "{complaint}");
     let filter = "--since 5m --level warn --filter STEP";
     let logs = operator.says(&format!("ledger-admin logs --node {leader} {filter}"), 0);
     assert!(
@@ -108,7 +108,7 @@ fn is_listed(operator: &Operator, list: &str, codes: &[i32]) {
     let begun = Instant::now();
     let (code, said, complaint) = operator.runs(&format!("ledger-admin {list} --deadline 1m"));
     assert!(codes.contains(&code), "{list}: code {code}, {said}{complaint}");
-    let is_old = complaint.contains("the leader of `_system` does not answer");
+    let is_old = complaint.contains("the leader of `_system` did not respond");
     assert_eq!(is_old, code != 0, "{list}: code {code}, {complaint}");
     row(&said, "1");
     assert!(begun.elapsed() < ANSWER_MAX, "{list}: after {:?}", begun.elapsed());
@@ -123,7 +123,7 @@ fn a_frozen_node_is_named(operator: &Operator, node: &str) {
     let expected = [
         ("cluster-status".to_owned(), 10, unreachable.clone()),
         ("lag-report".to_owned(), 10, unreachable),
-        (format!("vault-status {vault}"), 10, format!("DEGRADED: not on {node}; ")),
+        (format!("vault-status {vault}"), 10, format!("DEGRADED: unavailable on {node}; ")),
         (format!("recover-vault {vault}"), 10, not_asked.clone()),
         (format!("recover-vault {vault} --node {node}"), 10, not_asked),
         (format!("stepdown --node {node}"), 10, silent.clone()),
@@ -175,7 +175,7 @@ async fn a_frozen_node_holds_up_no_answer(cluster: &Cluster, operator: &Operator
     LISTS.iter().for_each(|list| is_listed(&asking(addresses.join(",")), list, &[11]));
     let (code, said, complaint) = asking(addresses[0].clone()).runs("ledger-admin cluster-status");
     assert!(code == 1 && said.is_empty(), "{said}");
-    assert!(complaint.contains(&format!("no node answers; {}", addresses[0])), "{complaint}");
+    assert!(complaint.contains(&format!("no node responded; {}", addresses[0])), "{complaint}");
     cluster.signal(&[leader, second], Signal::CONT);
     operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
 }
@@ -194,7 +194,7 @@ fn a_bundle_is_written(operator: &Operator, reached: &str) -> String {
     for secret in [SECRET, STORED] {
         assert!(!content.contains(secret), "{secret} is in the bundle");
     }
-    for part in ["BOOTSTRAP_EXPECT=3  # environment", "ledger_raft_term{", "node starts"] {
+    for part in ["BOOTSTRAP_EXPECT=3  # environment", "ledger_raft_term{", "starting node"] {
         assert!(content.contains(part), "{part}");
     }
     read(&["-tzf", "all.tar.gz"])
@@ -256,7 +256,7 @@ async fn operator_commands_diagnose_outages() {
     cluster.servers[0].kill();
     let (code, said, complaint) = operator.runs("ledger-admin cluster-status");
     assert!(code == 1 && said.is_empty(), "{said}");
-    assert!(complaint.starts_with("ledger-admin: no node answers"), "{complaint}");
+    assert!(complaint.starts_with("ledger-admin: no node responded"), "{complaint}");
     cluster.resume_all().await;
     operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
 }

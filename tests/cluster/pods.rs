@@ -91,12 +91,12 @@ fn commands_of_the_guide_work(pods: &[Pod]) {
     let said = pods[0].exec("ledger-admin cluster-status --wait-healthy 1m");
     assert!(said.starts_with("OK: 3 nodes, 8 shards"), "{said}");
     let lag = pods[1].exec("ledger-admin lag-report");
-    assert!(lag.contains("LAST HEARD"), "{lag}");
+    assert!(lag.contains("LAST CONTACT"), "{lag}");
     let logs = pods[2].exec("ledger-admin logs --since 1h");
-    assert!(logs.contains("node serves"), "{logs}");
+    assert!(logs.contains("node is serving"), "{logs}");
     // `kubectl logs inferadb-ledger-0 | grep -i raft` shows that the cluster has formed.
     let log = pods[0].log().to_lowercase();
-    assert!(log.lines().any(|line| line.contains("node serves") && line.contains("raft")), "{log}");
+    assert!(log.lines().any(|line| line.contains("node is serving") && line.contains("raft")), "{log}");
     // The CLI can store its state although the root file system is read-only.
     pods[0].exec("ledger-cli namespace create acme");
     pods[0].exec("ledger-cli vault create -n acme");
@@ -161,7 +161,7 @@ async fn end_surplus_pods(pods: &mut [Pod]) {
     }
     for pod in &mut pods[3..] {
         assert!(pod.server_mut().wait_exit(MOVES_TIME_MAX).await.unwrap().success());
-        assert!(pod.log().contains("no shard needs this node any more"), "{}", pod.log());
+        assert!(pod.log().contains("no shard needs this node for its quorum any more"), "{}", pod.log());
     }
     let shards =
         placed("the others answer", || async { pods[0].try_exec("the remaining nodes respond") })

@@ -121,8 +121,8 @@ async fn wait_quarantined(cluster: &Cluster, victim: usize, vault: VaultRef) {
     until("the replica is in quarantine", found, |count| *count == 1.0).await;
 }
 
-/// A node that neither leads the vaults' shard nor is preferred as its leader. One that led would sign the forged history,
-/// and could never sign the true one again.
+/// A node that is neither the leader nor the preferred leader of the vaults' shard. A leader would sign the forged
+/// history, and could then never sign the true one.
 pub(super) async fn bystander(cluster: &Cluster) -> usize {
     let leader = cluster.leader(1).await;
     for number in (0..3).filter(|number| *number != leader) {
@@ -135,7 +135,7 @@ pub(super) async fn bystander(cluster: &Cluster) -> usize {
     panic!("two nodes are preferred");
 }
 
-/// Forges the vault's last block on a node, and restarts it with this setting.
+/// Forges the vault's last block on a node, and restarts it with `rebuild` as its rebuild delay.
 pub(super) async fn forge(cluster: &mut Cluster, victim: usize, vault: VaultRef, rebuild: &str) {
     let tips = cluster.level(&[vault]).await;
     if tips[&vault].height % 2 == 1 {
@@ -201,7 +201,7 @@ async fn repair_by_force(
     assert!(said.contains(&failed), "it is not tried again by itself: {said}");
     assert_eq!(diverged(cluster, victim).await, 1.0);
     let said = operator.says(&format!("{line} --force"), 0);
-    assert!(said.contains(&format!("node {victim}: has the signed history again")), "{said}");
+    assert!(said.contains(&format!("node {victim}: repaired; the replica matches")), "{said}");
     assert_eq!(diverged(cluster, victim).await, 0.0);
 
     load.wait_more(5).await;
@@ -212,7 +212,7 @@ async fn repair_by_force(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vault_in_quarantine_gets_the_state_of_the_others() {
+async fn quarantined_vault_is_repaired_from_peers() {
     let settings = [("LEDGER_CHECKPOINT_INTERVAL_MS", "300"), ("LEDGER_SHARDS", "1")];
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vaults = cluster.vaults("forged", 2).await;
@@ -238,10 +238,10 @@ async fn a_vault_in_quarantine_gets_the_state_of_the_others() {
         let rebuilt = cluster.metric(victim, "ledger_replicas_rebuilt_total").await;
         (rebuilt, diverged(&cluster, victim).await)
     };
-    until("the node repairs it by itself", counts, |one| one.0 >= 1.0 && one.1 == 0.0).await;
+    until("the node repairs the vault automatically", counts, |one| one.0 >= 1.0 && one.1 == 0.0).await;
     wait_healthy(&cluster, victim, vault).await;
 
     cluster.servers[victim].kill();
     let said = operator.says(&line, 10);
-    assert!(said.contains(&format!("node {victim}: does not answer")), "{said}");
+    assert!(said.contains(&format!("node {victim}: did not respond")), "{said}");
 }

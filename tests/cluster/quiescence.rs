@@ -57,7 +57,7 @@ async fn quiesced_shards_send_no_heartbeats_fail_over_and_end_watches() {
         let name = "ledger_raft_silent_members";
         cluster.metric(others[0], name).await + cluster.metric(others[1], name).await
     };
-    until("every leader misses the node", silent, |count| *count > SHARDS as f64).await;
+    until("every leader reports the node as unresponsive", silent, |count| *count > SHARDS as f64).await;
 
     drop(cut.send_replace(Box::new(|_, _| false)));
     wait_block(&cluster.replicas()[victim], vaults[&4], 1).await;
@@ -65,7 +65,7 @@ async fn quiesced_shards_send_no_heartbeats_fail_over_and_end_watches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn founding_resumes_until_all_shards_exist_and_quiesce() {
+async fn bootstrap_resumes_until_all_shards_exist_and_quiesce() {
     // One more than a single command creates.
     let cluster = Cluster::start_with(1, &[("LEDGER_SHARDS", "1025")]).await;
     cluster.wait_metric(0, "ledger_groups_quiesced", |count| count == 1025.0).await;

@@ -1,4 +1,5 @@
-//! Majorities that are lost for good: what is left goes on after an operator's word, and nobody is deceived about it.
+//! Recovery from permanent quorum loss. The survivors resume once an operator confirms, and clients can detect lost
+//! history.
 
 use std::fs;
 
@@ -25,12 +26,12 @@ use super::unknown_peers::probe;
 /// Fast elections, and a planner that places replicas within seconds.
 const SETTINGS: [(&str, &str); 4] =
     [SOON_GONE, ("LEDGER_TICK_MS", "20"), (PLANNER_SPEED_VARIABLE, "15"), ("LEDGER_SHARDS", "3")];
-/// The steps of a replica that goes on alone. Its node dies at each of them.
+/// The steps of a surviving replica's recovery. The test crashes its node at each one.
 const STEPS: [&str; 4] = ["begun", "applied", "vaults", "done"];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts a stopped server, which cannot become ready without a majority, and waits until its replicas run: it answers
-/// before that.
+/// Starts a stopped server and waits until its replicas are running. It cannot become ready without a quorum, and it
+/// serves status requests before its replicas have started.
 async fn resume_alone(cluster: &mut Cluster, number: usize) {
     cluster.servers[number].resume().unwrap();
     eventually("the replicas run", async || {
@@ -46,7 +47,7 @@ async fn resume_alone(cluster: &mut Cluster, number: usize) {
     .await;
 }
 
-/// Repeats a command of the tool until it succeeds: nodes must have been silent for some time before they count as lost.
+/// Retries a CLI command until it succeeds. Nodes must be unresponsive for a while before they can be declared lost.
 async fn until_done(tool: &Tool, line: &str) -> serde_json::Value {
     eventually(line, async || tool.try_json(line)).await
 }
@@ -69,14 +70,14 @@ async fn vault_in(client: &Client, name: &str, shard: u64) -> VaultRef {
     }
 }
 
-/// Begins to hand a vault over from shard 1 to another one. Its driver comes to no decision, because of a fail point.
+/// Starts moving a vault from shard 1 to `target`. A fail point keeps the driver from reaching a decision.
 async fn begin_hand_over(cluster: &Cluster, tool: &Tool, vault: VaultRef, target: ShardId) {
     let name = format!("{}/{}", vault.namespace, vault.vault);
     let line = format!("vault move {name} --shard {target} --pause-max 5000");
     let mut moving = tool.command(&line).spawn().unwrap();
     let (node, key) = (cluster.node(0), hand_over_key(ShardId(1)));
     let record = async || node.read(VaultRef::SYSTEM, &key).await;
-    until("the hand-over is recorded", record, |record| matches!(record, Ok(Some(_))))
+    until("the move is recorded", record, |record| matches!(record, Ok(Some(_))))
         .await
         .unwrap();
     moving.kill().unwrap();
@@ -89,7 +90,7 @@ async fn wait_gone(node: Node, what: &str, key: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_lost_most_nodes_goes_on_with_the_last_one() {
+async fn quorum_recovery_resumes_cluster_from_last_node() {
     let undecided = [(POINTS, "handover::confirmed=panic")];
     let mut cluster = Cluster::start_with(3, &[&SETTINGS[..], &undecided[..]].concat()).await;
     let mut vaults = cluster.vaults("left", 4).await;
@@ -116,14 +117,14 @@ async fn a_cluster_that_lost_most_nodes_goes_on_with_the_last_one() {
     assert_eq!((&plan["recovered"], shards.len()), (&false.into(), 4));
     assert!(shards.iter().all(|one| one["survivors"][0]["node"] == "0"), "{plan}");
     tool.refuses("recover-quorum --lost 1,2 --confirm 00", 64, &[&cluster_id]);
-    // Also while there is no `_system`, nobody is given up without being named.
+    // Even without a `_system` quorum, a node is declared lost only if it is named.
     let line = format!("recover-quorum --lost 1 --confirm {cluster_id}");
-    tool.refuses(&line, 1, &["give it up as well"]);
+    tool.refuses(&line, 1, &["declare it lost as well"]);
     let line = format!("recover-quorum --lost 1,2 --confirm {cluster_id}");
     let done = until_done(&tool, &line).await;
     assert_eq!(done["recovered"], true, "{done}");
 
-    // Everything that this node had is there, and can be written.
+    // All data that this node had is present, and the vaults accept writes.
     let node = cluster.node(0);
     for vault in &vaults {
         assert_eq!(node.read(*vault, "kept").await.unwrap().as_deref(), Some(&b"1"[..]));
@@ -132,17 +133,17 @@ async fn a_cluster_that_lost_most_nodes_goes_on_with_the_last_one() {
     assert_eq!(node.read(vaults[0], "lost").await.unwrap(), None);
     operator.eventually_says("ledger-admin cluster-status", 10, "4 shards: 1 of 3 replicas").await;
     assert_eq!(cluster.metric(0, "ledger_shards_under_replicated").await, 4.0);
-    // Whoever trusted the lost majority needs a new trust file.
+    // A client that trusted the lost quorum needs a new trust file.
     tool.fails(&format!("get {} --key kept", place(vaults[0])), 2);
     fs::remove_dir_all(tool.folder.join("state")).unwrap();
     let audit = format!("--trust-on-first-use audit {} --values --quick", place(vaults[0]));
     let audited = tool.json(&audit);
     assert_eq!(audited["recoveries"][0]["who"], "recover-quorum", "{audited}");
 
-    // A lost node that is found again stays out. New ones get replicas of everything.
+    // A lost node that returns is not admitted. New nodes get replicas of all shards.
     cluster.servers[1].resume().unwrap();
     let log = async || fs::read_to_string(&cluster.servers[1].spec().log_file).unwrap();
-    until("it stays out", log, |log| log.contains("waiting to be let in")).await;
+    until("it stays out", log, |log| log.contains("waiting for peers to accept this node")).await;
     for number in [1, 2] {
         cluster.start_empty(number);
         cluster.servers[number].wait_ready(READY_TIME_MAX).await.unwrap();
@@ -156,7 +157,7 @@ async fn a_cluster_that_lost_most_nodes_goes_on_with_the_last_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_vault_on_its_way_to_another_shard_keeps_no_recovery_from_ending() {
+async fn quorum_recovery_finishes_despite_corrupt_moving_vault() {
     let undecided = [(POINTS, "handover::confirmed=panic")];
     let mut cluster = Cluster::start_with(3, &[&SETTINGS[..], &undecided[..]].concat()).await;
     let client = cluster.client().await;
@@ -184,30 +185,30 @@ async fn a_damaged_vault_on_its_way_to_another_shard_keeps_no_recovery_from_endi
     drop(store);
     resume_alone(&mut cluster, 0).await;
     until_done(&tool, &format!("recover-quorum --lost 1,2 --confirm {cluster_id}")).await;
-    wait_gone(cluster.node(0), "the hand-over ends", &hand_over_key(ShardId(1))).await;
+    wait_gone(cluster.node(0), "the move ends", &hand_over_key(ShardId(1))).await;
     wait_gone(cluster.node(0), "the recovery ends", &recovery_key(ShardId(1))).await;
     cluster.node(0).put_in_time(sound, "after", b"2").await;
 
-    // The end of a damaged vault would stop the only replica. It waits, and no other vault waits for it.
+    // Deleting a corrupt vault would stop the only replica. That deletion waits without blocking other vaults.
     let client = cluster.client().await;
     let impatient = client.with_deadline(Duration::from_secs(2));
-    eventually("the end of the damaged vault is refused", async || {
-        impatient.delete_vault(unwanted).await.expect_err("it is damaged");
+    eventually("deletion of the corrupt vault is rejected", async || {
+        impatient.delete_vault(unwanted).await.expect_err("the vault is corrupt");
         let log = cluster.servers[0].log_tail();
-        if log.contains("a step of a vault was refused") { Ok(()) } else { Err(log) }
+        if log.contains("shard rejected vault creation or deletion step") { Ok(()) } else { Err(log) }
     })
     .await;
     cluster.node(0).put_in_time(sound, "last", b"3").await;
     client.delete_vault(sound).await.unwrap();
 }
 
-/// Sets the step at which a node dies from its next start on.
+/// Sets the recovery step at which a node crashes after its next start.
 fn dies_at(cluster: &mut Cluster, number: usize, step: Option<&str>) {
     let step = step.map(|step| format!("recover::{step}=panic"));
     set_variable(cluster.servers[number].spec_mut(), POINTS, step.as_deref());
 }
 
-/// Starts the node again and again so that it dies at each further step, and at last so that it does not.
+/// Restarts the node repeatedly, crashing it at each remaining step, and finally lets it finish.
 async fn die_at_each_step(cluster: &mut Cluster, number: usize) {
     for step in &STEPS[1..] {
         dies_at(cluster, number, Some(step));
@@ -218,7 +219,8 @@ async fn die_at_each_step(cluster: &mut Cluster, number: usize) {
     cluster.resume(number).await;
 }
 
-/// Checks that nobody can end the recovery of shard 1 in the name of the store that goes on: its vaults would stay closed.
+/// Asserts that a forged command from the surviving store cannot end the recovery of shard 1, which would leave its
+/// vaults closed.
 async fn assert_stays_open(cluster: &Cluster, survivor: Vec<u8>) {
     let leader = eventually("another node leads _system", async || {
         let status = cluster.node(3).status().await?;
@@ -235,7 +237,7 @@ async fn assert_stays_open(cluster: &Cluster, survivor: Vec<u8>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shard_that_lost_its_majority_goes_on_and_clients_notice_only_what_is_lost() {
+async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     if !may_be_open() {
         return;
     }
@@ -254,23 +256,23 @@ async fn a_shard_that_lost_its_majority_goes_on_and_clients_notice_only_what_is_
     for vault in [hit, other, spared] {
         tool.json(&get(vault, "kept"));
     }
-    tool.refuses("recover-quorum --lost 1,2", 1, &["CHANGE_REFUSED", "is there"]);
+    tool.refuses("recover-quorum --lost 1,2", 1, &["CHANGE_REFUSED", "was recently reachable"]);
 
     let survivor = probe(cluster.addresses()[0].as_str()).await.founder.unwrap().store_id;
-    // What node 0 misses is lost with the others.
-    eventually("node 0 has the rest", async || {
+    // Any write that node 0 lacks is lost with the other two nodes.
+    eventually("node 0 catches up", async || {
         let replicas = cluster.replicas();
         wait_level(&replicas[..3], &[hit, other, kept], POLL_INTERVAL).await
     })
     .await;
-    // Only nodes that will be lost know that the shard took this vault back, under another owner epoch.
+    // Only the nodes that will be lost know that the shard took this vault back, under a new owner epoch.
     let sibling = client.create_sibling_shard(ShardId(1)).await.unwrap().unwrap();
     points.set("handover::confirmed=panic").await;
     begin_hand_over(&cluster, &tool, kept, sibling).await;
     cluster.servers[0].kill();
     points.set("").await;
     let key = hand_over_key(ShardId(1));
-    wait_gone(cluster.node(3), "the hand-over ends without node 0", &key).await;
+    wait_gone(cluster.node(3), "the move ends without node 0", &key).await;
     cluster.node(1).put_in_time(hit, "lost", b"1").await;
     let seen = tool.json(&get(hit, "lost"));
     assert_eq!(seen["items"][0]["state"], "present");
@@ -286,25 +288,25 @@ async fn a_shard_that_lost_its_majority_goes_on_and_clients_notice_only_what_is_
 
     let confirmed = format!("recover-quorum --lost 1,2 --confirm {cluster_id}");
     let mut recovering = tool.command(&confirmed).spawn().unwrap();
-    // Once the loss is recorded, nobody has to ask again.
+    // Once the loss is recorded, recovery continues without the CLI.
     assert!(!cluster.servers[0].wait_exit(WAIT_MAX).await.unwrap().success());
     recovering.kill().unwrap();
     recovering.wait().unwrap();
     assert_stays_open(&cluster, survivor).await;
     die_at_each_step(&mut cluster, 0).await;
-    wait_gone(cluster.node(3), "the shard itself ends it", &recovery_key(ShardId(1))).await;
+    wait_gone(cluster.node(3), "the shard finishes its recovery", &recovery_key(ShardId(1))).await;
 
     cluster.node(0).put_in_time(hit, "after", b"2").await;
     assert_eq!(cluster.node(3).read(hit, "kept").await.unwrap().as_deref(), Some(&b"1"[..]));
     assert_eq!(cluster.node(3).read(hit, "lost").await.unwrap(), None);
     cluster.node(0).put_in_time(kept, "after", b"2").await;
     assert_eq!(cluster.node(3).read(kept, "kept").await.unwrap().as_deref(), Some(&b"1"[..]));
-    // Whoever has seen what is lost gets an error that says so. Nobody else has to do anything.
+    // A client that saw the lost write gets an error that says so. Other clients are unaffected.
     tool.refuses(&get(hit, "kept"), 2, &["history may have been lost"]);
     for vault in [other, spared] {
         tool.json(&get(vault, "kept"));
     }
-    // The old disks never come back, and the shard has three replicas again.
+    // The lost nodes' old disks are rejected, and the shard returns to three replicas.
     for number in [1, 2] {
         cluster.servers[number].resume().unwrap();
         let said = refusal_of(&mut cluster.servers[number]).await;

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 use tonic::codegen::http::{Method, Request};
 
-/// Client-side timeout, far above the time of any answer.
+/// Client-side timeout, far above any expected latency.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
 /// How long a started stream is read. A stream may have nothing to send, which is no error.
 const STREAM_TIME: Duration = Duration::from_millis(100);
@@ -36,11 +36,11 @@ pub(crate) enum ServerAnswer {
     Status(Status),
     /// A stream started without an immediate error; the rest was not read.
     Stream,
-    /// No answer within the timeout.
+    /// No response within the timeout.
     Nothing,
 }
 
-/// The complete answer to a client that has closed its side.
+/// The complete response to a client that has half-closed its stream.
 #[derive(Debug)]
 pub(crate) struct Conversation {
     pub(crate) messages: Vec<Bytes>,
@@ -54,7 +54,7 @@ pub(crate) async fn connect(to: SocketAddr, from: Ipv4Addr) -> std::io::Result<T
     socket.connect(to).await
 }
 
-/// A connection for several calls, which need not behave well.
+/// An HTTP/2 connection for several calls, which may be malformed.
 pub(crate) struct Line {
     address: SocketAddr,
     sender: SendRequest<Bytes>,
@@ -108,7 +108,7 @@ impl Line {
         tokio::time::timeout(ANSWER_TIME_MAX, calling).await.unwrap_or(Ok(ServerAnswer::Nothing))
     }
 
-    /// Sends `body`, the client's whole side of a stream, and reads the answer to its end. `None` after the timeout.
+    /// Sends `body` as the client's whole side of a stream, and reads the response to its end. `None` on timeout.
     /// Errors as for [`Line::call`].
     pub(crate) async fn converse(
         &self,
@@ -162,14 +162,14 @@ impl Line {
         headers: &[(&'static str, &str)],
     ) -> Result<Result<RecvStream, Status>, h2::Error> {
         let (response, mut stream) = self.begin(path, headers).await?;
-        // A server that refuses with headers only may end the stream before the message is sent.
+        // A server that rejects with a trailers-only response may close the stream before the message is sent.
         let _ = stream.send_data(body, true);
         let (head, answer) = response.await?.into_parts();
         Ok(Status::from_header_map(&head.headers).map_or(Ok(answer), Err))
     }
 }
 
-/// Reads the rest of an answer, and returns the status behind it.
+/// Reads the rest of a response, and returns the status in its trailers.
 pub(crate) async fn rest_of(answer: &mut RecvStream) -> Result<Option<Status>, h2::Error> {
     while let Some(chunk) = answer.data().await {
         let len = chunk?.len();
@@ -179,7 +179,7 @@ pub(crate) async fn rest_of(answer: &mut RecvStream) -> Result<Option<Status>, h
     Ok(trailers.and_then(|trailers| Status::from_header_map(&trailers)))
 }
 
-/// The messages of an answer.
+/// Splits a response body into its messages.
 fn unframed(mut bytes: Bytes) -> Vec<Bytes> {
     let mut messages = Vec::new();
     while !bytes.is_empty() {

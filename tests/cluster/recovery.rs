@@ -1,5 +1,5 @@
-//! Replicas that were down, bounded logs, and hibernated shards: a replica catches up from the log, or with a snapshot
-//! where the log was truncated.
+//! Catch-up of replicas that were down, log truncation, and hibernation. A replica catches up from the log, or from a
+//! snapshot if the log has been truncated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -41,7 +41,7 @@ pub(crate) async fn is_outrun(cluster: &Cluster, shard: u64, ends: &BTreeMap<u64
 async fn outrun_directory(cluster: &Cluster, client: &Client, ends: &BTreeMap<u64, u64>) {
     let mut made = 0;
     while !is_outrun(cluster, SYSTEM, ends).await {
-        assert!(made < 10 * ENTRIES_MAX, "{made} namespaces and the log is still whole");
+        assert!(made < 10 * ENTRIES_MAX, "the log is not truncated after {made} namespaces");
         for _ in 0..20 {
             client.ensure_namespace(&format!("filler-{made}")).await.unwrap();
             made += 1;
@@ -68,7 +68,7 @@ pub(crate) async fn wait_same_applied(cluster: &Cluster) {
 /// Waits until no log exceeds its cap by more than one truncation step.
 async fn wait_logs_within_cap(cluster: &Cluster) {
     let longest = ENTRIES_MAX + ENTRIES_MAX / 4;
-    eventually("logs are as short as they may be", || async {
+    eventually("the logs are within their cap", || async {
         for node in cluster.nodes() {
             for (shard, status) in node.shards().await? {
                 let entries = status.last_index + 1 - status.first_index;
@@ -84,7 +84,7 @@ async fn wait_logs_within_cap(cluster: &Cluster) {
 
 /// Waits until no node has snapshot files any more.
 pub(crate) async fn wait_no_files(cluster: &Cluster) {
-    eventually("files of snapshots are removed when they have served", || async {
+    eventually("snapshot files are removed after use", || async {
         for server in &cluster.servers {
             for side in ["in", "out"] {
                 let directory = server.spec().data_dir.join("snapshots").join(side);
@@ -105,7 +105,7 @@ fn first_entry(directory: &Path) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_short_absence_is_made_up_for_from_the_log() {
+async fn lagging_replica_catches_up_from_log() {
     let mut settings = SHORT_LOG;
     settings[0].1 = "2000";
     let mut cluster = Cluster::start_with(3, &settings).await;
@@ -120,7 +120,7 @@ async fn a_short_absence_is_made_up_for_from_the_log() {
     for node in cluster.running() {
         let status = node.shards().await.unwrap().remove(&SHARD).unwrap();
         assert!(status.last_index > ends[&SHARD], "nothing was missed: {status:?}");
-        assert!(status.first_index <= ends[&SHARD] + 1, "it is not in the log: {status:?}");
+        assert!(status.first_index <= ends[&SHARD] + 1, "the missed entries were truncated: {status:?}");
     }
     cluster.resume(AWAY).await;
     // The shard is in use, but hibernated on the restarted node until its leader contacts it.
@@ -130,12 +130,12 @@ async fn a_short_absence_is_made_up_for_from_the_log() {
     for number in 0..3 {
         let installed = cluster.metric(number, "ledger_snapshots_installed_total").await;
         let cut = cluster.metric(number, "ledger_snapshots_cut_total").await;
-        assert_eq!((installed, cut), (0.0, 0.0), "node {number} made use of a snapshot");
+        assert_eq!((installed, cut), (0.0, 0.0), "node {number} used a snapshot");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_absence_is_made_up_for_by_a_snapshot() {
+async fn lagging_replica_catches_up_from_snapshot() {
     let mut cluster = Cluster::start_with(3, &SHORT_LOG).await;
     let vaults = cluster.vaults("long", 2).await;
     let client = cluster.client().await;
@@ -155,10 +155,10 @@ async fn a_long_absence_is_made_up_for_by_a_snapshot() {
     assert_held(&cluster.replicas(), &acknowledged).await;
     wait_same_applied(&cluster).await;
     let installed = cluster.metric(AWAY, "ledger_snapshots_installed_total").await;
-    assert!(installed >= 2.0, "the directory and the shard came by {installed} snapshots");
+    assert!(installed >= 2.0, "expected snapshots of `_system` and the data shard, but {installed} were installed");
     for number in 0..AWAY {
         let installed = cluster.metric(number, "ledger_snapshots_installed_total").await;
-        assert_eq!(installed, 0.0, "node {number} was never away");
+        assert_eq!(installed, 0.0, "node {number} was never down");
     }
     wait_logs_within_cap(&cluster).await;
     wait_no_files(&cluster).await;
@@ -173,9 +173,9 @@ async fn a_long_absence_is_made_up_for_by_a_snapshot() {
     assert_eq!(installed, 0.0, "a restart needs no snapshot");
 }
 
-/// The node that sends a snapshot dies during the transfer, under writes. The log is capped by bytes here.
+/// The sender of a snapshot is killed during the transfer, under writes. Here the log is capped by bytes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_snapshot_outlives_its_sender() {
+async fn snapshot_transfer_survives_sender_kill() {
     let settings = [
         ("LEDGER_RAFT_LOG_BYTES_MAX", "262144"),
         ("LEDGER_SNAPSHOT_BYTES_PER_SECOND", "131072"),
@@ -196,23 +196,23 @@ async fn a_slow_snapshot_outlives_its_sender() {
         client.write(vault, vec![set(&key, &value)]).await.unwrap();
         written.insert(key, value);
     }
-    let what = "the log has forgotten what the absent node needs";
+    let what = "the entries that the stopped node needs are truncated";
     until(what, || is_outrun(&cluster, SHARD, &ends), |is_outrun| *is_outrun).await;
     // It serves at once, but is not ready until the snapshot is installed.
     cluster.servers[AWAY].resume().unwrap();
-    eventually("it tells of its shards", || async { cluster.node(AWAY).shards().await }).await;
+    eventually("the node reports its shards", || async { cluster.node(AWAY).shards().await }).await;
     let sender = cluster.leader(SHARD).await;
-    assert_ne!(sender, AWAY, "it cannot lead with what it has");
+    assert_ne!(sender, AWAY, "the lagging node cannot be the leader");
     let received = async || {
         let key = format!("small-{}", written.len());
         client.write(vault, vec![set(&key, b"1")]).await.unwrap();
         cluster.metric(AWAY, "ledger_snapshot_bytes_received_total").await
     };
-    until("a part of the snapshot is there", received, |received| *received > 0.0).await;
+    until("part of the snapshot has arrived", received, |received| *received > 0.0).await;
     let shards = cluster.node(AWAY).shards().await.unwrap();
     let phase = shards[&SHARD].snapshot_phase();
     assert_eq!(phase, v1::SnapshotPhase::Fetching, "{:?}", shards[&SHARD]);
-    // On a busy machine the node may have heard of its shard's leader only now.
+    // On a busy machine the node may only just have heard from its shard's leader.
     let probed = async || cluster.servers[AWAY].http_get("/readyz").await.unwrap();
     let is_told = |one: &(u16, String)| one.0 == 503 && one.1.contains("[-] replicas: ");
     until("it is not ready", probed, is_told).await;
@@ -240,7 +240,7 @@ async fn hibernated(node: &Node) -> BTreeSet<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shards_hibernate_after_a_restart_until_somebody_writes() {
+async fn shards_hibernate_after_restart_until_needed() {
     let mut cluster = Cluster::start_with(3, &[("LEDGER_SHARDS", "4")]).await;
     let client = cluster.client().await;
     let by_shard = cluster.spread_vaults("sleepers", 2).await;
@@ -256,12 +256,12 @@ async fn shards_hibernate_after_a_restart_until_somebody_writes() {
 
     let all: BTreeSet<u64> = (1..=4).collect();
     for (node, replica) in cluster.nodes().iter().zip(cluster.replicas()) {
-        assert_eq!(hibernated(node).await, all, "{replica}: all but the metadata shard sleep");
+        assert_eq!(hibernated(node).await, all, "{replica}: all data shards hibernate");
         for &vault in &vaults {
             let held = replica.entities(vault, "").await.unwrap();
             assert_eq!((held.len(), held[0].value.as_slice()), (1, &b"before"[..]), "{replica}");
         }
-        assert_eq!(hibernated(node).await, all, "{replica}: an eventual read wakes nobody");
+        assert_eq!(hibernated(node).await, all, "{replica}: an eventual read wakes no shard");
     }
     let (&shard, &vault) = by_shard.first_key_value().unwrap();
     let impatient = client.with_deadline(CLIENT_DEADLINE);

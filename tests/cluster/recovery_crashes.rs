@@ -91,7 +91,7 @@ impl LaggingCluster {
                 for (number, ..) in hanging {
                     eprintln!("--- {number}: {}", self.cluster.servers[*number].log_tail());
                 }
-                panic!("nobody came to its point: {hanging:?}");
+                panic!("no server reached its fail point: {hanging:?}");
             }
             for node in self.cluster.running() {
                 // Fails while there is no leader; the result does not matter.
@@ -129,7 +129,7 @@ impl LaggingCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_receiver_may_be_killed_at_every_step() {
+async fn snapshot_receiver_survives_kill_at_every_step() {
     let mut lagging = LaggingCluster::start().await;
     // Once the marker is written, the next start resumes the installation before the node serves.
     let steps = [
@@ -157,7 +157,7 @@ async fn a_receiver_may_be_killed_at_every_step() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sender_may_be_killed_at_every_step() {
+async fn snapshot_sender_survives_kill_at_every_step() {
     let mut lagging = LaggingCluster::start().await;
     let mut points = vec!["serve_chunk", "cut_done", "cut_file", "cut_begin"];
     let mut hanging: Vec<(usize, &str, u64)> = Vec::new();

@@ -1,5 +1,5 @@
-//! Disks that are lost, copied or restored: a node with an empty disk joins as a new one and fetches everything, and no
-//! two processes ever act as the same node.
+//! Lost, copied and restored disks. A node with an empty disk joins as a new node and fetches all data, and two
+//! processes never act as the same node.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,11 +20,11 @@ use super::proofs::{self, set, verifying};
 const SETTINGS: [(&str, &str); 3] = [SOON_GONE, ("LEDGER_SHARDS", "2"), ("LEDGER_TICK_MS", "20")];
 /// Shards of the cluster, including `_system`.
 const SHARDS: usize = 3;
-/// A store that was silent for this long may be spoken for by a copy of it.
+/// After a store has been unresponsive for this long, its peers no longer consider it live.
 const SILENCE: Duration = Duration::from_secs(10);
 const FRESH: VerifiedOptions = VerifiedOptions::linearizable();
 
-/// Asserts that the tool has printed a key's value as verified.
+/// Asserts that the CLI printed a key's value as verified.
 fn assert_verified(answer: &Value, value: &str) {
     assert_eq!((&answer["verified"], &answer["items"][0]["value"]), (&true.into(), &value.into()));
 }
@@ -127,7 +127,7 @@ async fn replace_disk(leads_directory: bool) -> ReplacedDisk {
     ReplacedDisk { cluster, vaults, victim, old_disk }
 }
 
-/// Stops another node: without the new one's vote nothing could be written any more.
+/// Stops another node, so that writes depend on the new node's vote.
 async fn assert_its_vote_counts(replaced: &mut ReplacedDisk) {
     let ReplacedDisk { cluster, vaults, victim, .. } = replaced;
     let other = (*victim + 1) % 3;
@@ -149,7 +149,7 @@ async fn assert_its_vote_counts(replaced: &mut ReplacedDisk) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_disk_of_a_follower_is_filled_and_the_old_one_stays_out() {
+async fn replaced_disk_of_follower_is_refilled_and_old_disk_rejected() {
     let mut replaced = replace_disk(false).await;
     assert_its_vote_counts(&mut replaced).await;
     // The old disk under its old name, on other ports.
@@ -163,14 +163,14 @@ async fn an_empty_disk_of_a_follower_is_filled_and_the_old_one_stays_out() {
         let mut old = Server::start(spec.clone()).unwrap();
         let said = refusal_of(&mut old).await;
         assert!(said.contains("this node was removed from the cluster"), "{attempt}: {said}");
-        assert!(!said.contains("node serves"), "it served before it ended: {said}");
+        assert!(!said.contains("node is serving"), "the old disk served before it exited: {said}");
     }
     cluster.assert_ready().await;
     cluster.node(victim).put_in_time(vaults[0], "still", b"1").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_disk_of_the_directorys_leader_is_filled() {
+async fn replaced_disk_of_system_leader_is_refilled() {
     let mut replaced = replace_disk(true).await;
     assert_its_vote_counts(&mut replaced).await;
     replaced.cluster.assert_ready().await;
@@ -192,7 +192,7 @@ fn copy_directory(from: &Path, to: &Path) {
 const COPY: &str = "this data directory is a copy or was rolled back";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copied_disk_never_serves_beside_or_after_its_original() {
+async fn copied_disk_is_rejected_during_and_after_its_original() {
     let mut cluster = Cluster::start_with(3, &SETTINGS).await;
     let vault = cluster.vaults("copies", 1).await[0];
     let client = cluster.client().await;
@@ -207,7 +207,7 @@ async fn a_copied_disk_never_serves_beside_or_after_its_original() {
     cluster.resume(original).await;
     client.write(vault, vec![set("k", b"2")]).await.unwrap();
 
-    // Both at once: the copy has the same start counter and another address.
+    // Run both at once. The copy has the same boot counter and a different address.
     let mut beside = cluster.spare("beside");
     beside.name.clone_from(&cluster.servers[original].spec().name);
     beside.data_dir.clone_from(&copies[0]);
@@ -224,9 +224,9 @@ async fn a_copied_disk_never_serves_beside_or_after_its_original() {
     through.put_in_time(vault, "k", b"3").await;
     assert_eq!(through.read(vault, "k").await.unwrap().as_deref(), Some(&b"3"[..]));
 
-    // In place of the original, with its start counter, after the original was silent for long.
+    // Start a copy in place of the original, with the same boot counter, after the original has been down for a while.
     assert!(cluster.servers[original].stop().await.unwrap().success());
-    // Only time matters here: nothing shows when the others start to consider the original gone.
+    // Sleep, because nothing signals when the peers start to consider the original gone.
     tokio::time::sleep(SILENCE + Duration::from_secs(1)).await;
     cluster.servers[original].spec_mut().data_dir.clone_from(&copies[1]);
     cluster.servers[original].resume().unwrap();

@@ -1,5 +1,5 @@
-//! Vaults that move to a shard on other nodes while clients write: stopped, begun again, and with the leader of `_system`
-//! lost on the way.
+//! Vault moves to a shard on other nodes while clients write, including cancellation, restart, and loss of the
+//! `_system` leader during the move.
 
 use ledger_client::VaultMove;
 use ledger_types::ShardId;
@@ -17,7 +17,7 @@ async fn shards(client: &Client) -> Result<Vec<v1::OperatedShard>, String> {
     Ok(shards)
 }
 
-/// The shard of a vault, one on other nodes, and another one.
+/// Returns the vault's shard, a shard on different nodes, and a third shard.
 async fn route(client: &Client, vault: VaultRef) -> [ShardId; 3] {
     let shards = eventually("the shards are listed", || shards(client)).await;
     let mut owner = None;
@@ -34,14 +34,14 @@ async fn route(client: &Client, vault: VaultRef) -> [ShardId; 3] {
     [owner, target, third.unwrap()].map(|shard| ShardId(shard.shard))
 }
 
-/// Asks once that is possible: nodes have to report first.
+/// Requests a move, retrying until the nodes have sent their first reports.
 async fn ask(client: &Client, vault: VaultRef, target: ShardId, dry_run: bool) -> VaultMove {
     let how = (dry_run, Some(PAUSE_MAX_MS));
     let request = async || client.move_vaults(&[vault], target, how).await;
-    eventually("the request is answered", request).await
+    eventually("the move request succeeds", request).await
 }
 
-/// Waits until a vault is on its shard and nothing is left to do.
+/// Waits until a vault is on `target` and the move has no steps left.
 async fn arrive(client: &Client, vault: VaultRef, target: ShardId) {
     placed("the vault arrives", || async {
         let moved = client.move_vaults(&[vault], target, (false, Some(PAUSE_MAX_MS))).await;
@@ -53,7 +53,7 @@ async fn arrive(client: &Client, vault: VaultRef, target: ShardId) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn vaults_move_to_other_nodes_though_the_leader_of_the_metadata_is_lost() {
+async fn relocation_survives_loss_of_system_leader() {
     let mut cluster = Cluster::start_with(5, &[SPEED, ("LEDGER_SHARDS", "3")]).await;
     let vaults = cluster.vaults("far", 2).await;
     let (client, vault) = (cluster.client().await, vaults[0]);
@@ -66,15 +66,15 @@ async fn vaults_move_to_other_nodes_though_the_leader_of_the_metadata_is_lost() 
     let planned = ask(&client, vault, target, true).await;
     assert_eq!((planned.shard, planned.steps.len()), (source, 4), "{planned:?}");
     let said = tool.says(&format!("{line} --dry-run"));
-    assert!(said.contains(&planned.steps[0]) && said.contains("is removed"), "{said}");
+    assert!(said.contains(&planned.steps[0]) && said.contains("removed shard"), "{said}");
     let moved = tool.json(&format!("{line} --wait"));
     assert_eq!((&moved["shard"], &moved["steps"]), (&json!(target.0), &json!([])));
     load.wait_more(5).await;
 
-    // Back, and the leader of `_system` is lost once the vault has left its shard.
+    // Move it back, and kill the leader of `_system` once the vault has left its shard.
     let begun = ask(&client, vault, source, false).await;
     assert!(!begun.steps.is_empty(), "{begun:?}");
-    let refused = ask(&client, vault, third, false).await.obstacle.expect("it is on its way");
+    let refused = ask(&client, vault, third, false).await.obstacle.expect("a move is in progress");
     assert!(refused.contains("is moving to another shard"), "{refused}");
     let listed = shards(&client).await.unwrap();
     assert!(listed.iter().any(|shard| shard.brings_vaults_to == source.0), "{listed:?}");
@@ -94,7 +94,7 @@ async fn vaults_move_to_other_nodes_though_the_leader_of_the_metadata_is_lost() 
     let acknowledged = load.finish().await;
     assert_kept(&cluster, acknowledged).await;
     let left: Vec<u64> = shards(&client).await.unwrap().iter().map(|shard| shard.shard).collect();
-    assert_eq!(left, [1, 2, 3], "the shards that were made for it are gone");
+    assert_eq!(left, [1, 2, 3], "the transit shards are removed");
     let holders = cluster.replicas();
     let tip = eventually("a node has the vault", || async {
         for replica in &holders {
@@ -109,7 +109,7 @@ async fn vaults_move_to_other_nodes_though_the_leader_of_the_metadata_is_lost() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vault_stays_where_it_is_when_that_is_asked_for_or_a_node_is_down() {
+async fn relocation_can_be_cancelled_and_needs_all_target_nodes() {
     let settings = [SPEED, ("LEDGER_SHARDS", "3"), ("LEDGER_REPLICATION_FACTOR", "1")];
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vault = cluster.vaults("near", 1).await[0];
@@ -139,9 +139,9 @@ async fn a_vault_stays_where_it_is_when_that_is_asked_for_or_a_node_is_down() {
     let name = &listed.iter().find(|shard| shard.shard == target.0).unwrap().nodes[0];
     let victim = cluster.servers.iter().position(|server| server.spec().name == *name).unwrap();
     cluster.servers[victim].kill();
-    placed("the move is refused", || async {
+    placed("the move is rejected", || async {
         match client.move_vaults(&[vault], target, (true, Some(PAUSE_MAX_MS))).await {
-            Err(error) if error.to_string().contains("takes no replicas now") => Ok(()),
+            Err(error) if error.to_string().contains("cannot take replicas now") => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })

@@ -4,7 +4,7 @@ use ledger_client::ListOptions;
 
 use super::harness::*;
 
-/// Relationships of the resource with many.
+/// Number of relationships of the one large resource.
 const SUBJECTS: usize = 3_000;
 const RESOURCES: usize = 7;
 const PAGE_ITEMS: u32 = 3;
@@ -14,8 +14,7 @@ fn list(vault: VaultRef, resource_type: &str) -> v1::ListResourcesRequest {
     v1::ListResourcesRequest { resource_type, ..about(vault) }
 }
 
-/// Reads every page from another node than the one before. A resource granted between pages is not in the list that
-/// started earlier.
+/// Reads each page from a different node than the previous one. Resources granted between pages must not appear.
 async fn pages(nodes: &[Node], vault: VaultRef, first: usize) -> (Vec<String>, u64) {
     let (mut found, mut heights, mut page_token) = (Vec::new(), Vec::new(), String::new());
     for page in 0.. {
@@ -55,7 +54,7 @@ async fn what_is_no_type_or_token_is_refused(node: &Node, vault: VaultRef) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn resources_are_listed_once_on_pages_of_one_height() {
+async fn resource_list_has_no_duplicates_and_one_height() {
     let cluster = Cluster::start(3).await;
     let (nodes, vault) = (cluster.nodes(), cluster.vaults("resources", 1).await[0]);
     let subjects = (0..SUBJECTS).map(|number| format!("user:{number}"));

@@ -1,4 +1,4 @@
-//! Replicas that leave a living node: the node deletes them, and may get the shard back.
+//! Replicas that are removed from a running node. The node deletes their data, and may later host the shard again.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use super::unknown_peers::{member_pass, probe};
 
 /// The only data shard.
 const SHARD: ShardId = ShardId(1);
-/// The nodes accept commands that the metadata does not wait for, in place of an operator's.
+/// A fail point makes the nodes accept unsolicited metadata commands, which stand in for an operator's.
 const SETTINGS: [(&str, &str); 2] =
     [("LEDGER_TICK_MS", "20"), ("FAILPOINTS", "commands::is_due=return")];
 
@@ -46,18 +46,18 @@ async fn entity(cluster: &Cluster, shard: ShardId) -> Result<ShardEntity, String
     Ok(ShardEntity::decode(&entity.map_err(|status| status.to_string())?.unwrap()).unwrap())
 }
 
-/// Sends a command to the leader of `_system`, in the name of a member.
+/// Proposes a command to the leader of `_system`, as a member.
 async fn propose(cluster: &Cluster, command: &SystemCommand) -> Result<ProposeOutcome, String> {
     let status = cluster.node(0).status().await?;
     let leader = status.system.map(|system| system.leader_address).unwrap_or_default();
     if leader.is_empty() {
-        return Err("it has no leader".to_owned());
+        return Err("`_system` has no leader".to_owned());
     }
     let store_id = probe(&leader).await.founder.unwrap().store_id;
     Ok(propose_as(cluster, store_id, &leader, command).await)
 }
 
-/// Sends a command to the leader of `_system`, in the name of the node with this store.
+/// Proposes a command to the leader of `_system`, as the node with this store.
 pub(super) async fn propose_as(
     cluster: &Cluster,
     store_id: Vec<u8>,
@@ -76,7 +76,7 @@ pub(super) async fn propose_as(
 }
 
 pub(super) async fn replace(cluster: &Cluster, shard: ShardId, old: ReplicaId, node: u64) {
-    eventually("the metadata takes the command", || async {
+    eventually("`_system` applies the command", || async {
         let epoch = entity(cluster, shard).await?.epoch;
         let (add, remove) = (vec![NodeId(node)], vec![old]);
         let command = ChangeReplicas { shard, epoch, add, remove };
@@ -92,7 +92,7 @@ pub(super) async fn replace(cluster: &Cluster, shard: ShardId, old: ReplicaId, n
 pub(super) async fn wait_placed(cluster: &Cluster, shard: ShardId, expected: [u64; 3]) {
     let expected = BTreeSet::from(expected);
 
-    eventually("the shard is where it should be", || async {
+    eventually("the shard is on the expected nodes", || async {
         for node in cluster.running() {
             let shards = node.shards().await?;
             let own = node.status().await?;
@@ -110,7 +110,7 @@ pub(super) async fn wait_placed(cluster: &Cluster, shard: ShardId, expected: [u6
     .await;
 }
 
-/// Asserts that a stopped node has no row of the shard and its vault, but others.
+/// Asserts that a stopped node has no rows of the shard or its vault, but still has those of `_system`.
 fn assert_deleted(cluster: &Cluster, node: u64, vault: VaultRef) {
     let data_dir = &cluster.servers[node as usize - 1].spec().data_dir;
     let store = open_store(data_dir);
@@ -141,7 +141,7 @@ pub(super) async fn wait_destroyed(cluster: &Cluster, node: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_replica_is_deleted_and_the_shard_may_come_back() {
+async fn removed_replica_is_deleted_and_node_can_host_shard_again() {
     if !may_be_open() {
         return;
     }
@@ -161,7 +161,7 @@ async fn a_removed_replica_is_deleted_and_the_shard_may_come_back() {
     assert_deleted(&cluster, 2, vault);
     cluster.resume(1).await;
 
-    // A replica is replaced while its node is away, by one on the node that had the shard before.
+    // While a node is down, replace its replica with one on the node that hosted the shard before.
     let away = replica_on(&cluster, SHARD, 3).await;
     cluster.servers[2].kill();
     replace(&cluster, SHARD, away, 2).await;
@@ -186,7 +186,7 @@ async fn a_removed_replica_is_deleted_and_the_shard_may_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_can_report_the_end_of_a_change_that_is_under_way() {
+async fn replica_change_in_progress_cannot_be_finished_by_forged_command() {
     if !may_be_open() {
         return;
     }
@@ -202,7 +202,7 @@ async fn nobody_can_report_the_end_of_a_change_that_is_under_way() {
     assert_eq!(forged, Ok(ProposeOutcome::Retry));
     let removed = RemoveTombstones { node: NodeId(2), replicas: vec![(SHARD, old)] };
     let forged = propose(&cluster, &SystemCommand::RemoveTombstones(removed)).await;
-    assert_eq!(forged, Ok(ProposeOutcome::Retry), "the replica is there");
+    assert_eq!(forged, Ok(ProposeOutcome::Retry), "the replica still exists");
     assert_eq!(entity(&cluster, SHARD).await, Ok(changing));
 
     cluster.resume(3).await;

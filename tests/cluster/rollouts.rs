@@ -1,5 +1,5 @@
-//! Rolling restarts as an orchestrator does them: one node after the other, the next as soon as all are ready. Shards
-//! that lack a copy meanwhile get it back under load, and do not delay others.
+//! Rolling replacements as an orchestrator performs them: one node at a time, as soon as all are ready. Shards that
+//! lose a replica regain it under load, and do not delay other shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::proofs::set;
 
 /// Timeout for a node with an empty disk to become ready.
 const RESTORED_MAX: Duration = Duration::from_secs(120);
-/// Time limit for creating vaults while some shards are dead.
+/// Timeout for creating vaults while some shards have no quorum.
 const QUICKLY: Duration = Duration::from_secs(10);
 
 fn random_bytes(count: usize) -> Vec<u8> {
@@ -24,7 +24,7 @@ fn random_bytes(count: usize) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disks_may_be_replaced_one_after_the_other_as_soon_as_all_nodes_are_ready() {
+async fn rolling_disk_replacement_gated_on_readiness_loses_no_data() {
     let settings = [
         SOON_GONE,
         ("LEDGER_SHARDS", "6"),
@@ -36,7 +36,7 @@ async fn disks_may_be_replaced_one_after_the_other_as_soon_as_all_nodes_are_read
     let client = cluster.client().await;
     let mut written = BTreeMap::new();
     for &vault in &vaults {
-        // Three seconds of snapshots: a node that reported ready too early would do so long before it has all data.
+        // Enough for three seconds of snapshot transfer, so that a node that reported ready too early would lack data.
         for number in 0..4 {
             let (key, value) = (format!("key-{number}"), random_bytes(128 << 10));
             client.write(vault, vec![set(&key, &value)]).await.unwrap();
@@ -50,7 +50,7 @@ async fn disks_may_be_replaced_one_after_the_other_as_soon_as_all_nodes_are_read
         }
         assert_eq!(cluster.metric(number, "ledger_replicas_missing").await, 0.0);
     }
-    // All disks that these were written to have been replaced.
+    // Every disk that these values were written to has been replaced.
     for ((vault, key), value) in &written {
         let read = async || cluster.node(0).read(*vault, key).await;
         let found = eventually("a vault has a leader", read).await;
@@ -74,7 +74,7 @@ async fn flood(client: Client, vault: VaultRef, (count, stop): (Arc<AtomicU64>, 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shard_gets_its_replica_back_however_fast_it_is_written_to() {
+async fn replica_is_restored_under_heavy_write_load() {
     let settings = [
         SOON_GONE,
         ("LEDGER_SHARDS", "1"),
@@ -99,24 +99,24 @@ async fn a_shard_gets_its_replica_back_however_fast_it_is_written_to() {
     cluster.servers[2].wait_ready(RESTORED_MAX).await.unwrap();
     let written = count.load(Ordering::Relaxed);
     let now = async || count.load(Ordering::Relaxed);
-    until("writes go on", now, |now| *now > written + 20).await;
+    until("writes continue", now, |now| *now > written + 20).await;
     stop.store(true, Ordering::Relaxed);
     while let Some(ended) = writers.join_next().await {
         ended.unwrap();
     }
     // The snapshot took seconds, during which many times the log's cap was written.
-    assert!(written > 100, "only {written} writes came while the replica was restored");
+    assert!(written > 100, "only {written} writes completed while the replica was restored");
     let installed = cluster.metric(2, "ledger_snapshots_installed_total").await;
     assert!(installed <= 4.0, "{installed} snapshots for two shards");
     assert_alike(&cluster, &[vault]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shard_without_a_quorum_holds_up_no_vault_elsewhere() {
+async fn shard_without_quorum_does_not_block_vault_creation_elsewhere() {
     let cluster = Cluster::start_with(5, &[("LEDGER_SHARDS", "5"), ("LEDGER_TICK_MS", "20")]).await;
     let client = cluster.client().await;
     let namespace = client.ensure_namespace("elsewhere").await.unwrap();
-    // Every shard has a vault and a leader, so that the other nodes remember one.
+    // Give every shard a vault and a leader, so that the other nodes have a cached leader for it.
     for _ in 0..5 {
         make_vault(&client, namespace).await.unwrap();
     }
@@ -160,7 +160,7 @@ async fn a_shard_without_a_quorum_holds_up_no_vault_elsewhere() {
         let next =
             tokio::time::timeout(QUICKLY.saturating_sub(begun.elapsed()), making.join_next());
         let next =
-            next.await.unwrap_or_else(|_| panic!("only {made} vaults, {dead} shards are dead"));
+            next.await.unwrap_or_else(|_| panic!("only {made} vaults were created; {dead} shards have no quorum"));
         next.unwrap().unwrap().unwrap();
     }
     cluster.signal(&gone, Signal::CONT);

@@ -1,5 +1,5 @@
-//! One address for a whole cluster, as with a service or a load balancer: any node answers behind it. Also host names
-//! in place of addresses.
+//! Clients that reach the cluster through a single address, such as a Kubernetes service or a load balancer, and
+//! through host names.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,7 +19,7 @@ const CONNECTIONS: usize = 3;
 const WRITERS: usize = 4;
 const WRITES: usize = 30;
 
-/// Passes each new connection to the next node that accepts it.
+/// A round-robin TCP load balancer.
 struct Service {
     port: u16,
     handed: Arc<[AtomicUsize]>,
@@ -68,7 +68,7 @@ fn key(writer: usize, number: usize) -> String {
     format!("k/{writer}/{number}")
 }
 
-/// Writes, reads and verifies key after key.
+/// Writes, reads and verifies a sequence of keys.
 async fn work(client: Client, vault: VaultRef, writer: usize, done: Arc<AtomicUsize>) {
     for number in 0..WRITES {
         let key = key(writer, number);
@@ -92,7 +92,7 @@ async fn everything(client: &Client, vault: VaultRef) -> BTreeMap<Vec<u8>, Vec<u
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_address_for_all_nodes_serves_while_a_node_dies() {
+async fn load_balancer_address_keeps_serving_when_node_dies() {
     let mut cluster = Cluster::start_with(3, &[("LEDGER_SHARDS", "1")]).await;
     let vault = cluster.vaults("service", 1).await[0];
     let service = Service::start(cluster.addresses()).await;
@@ -115,7 +115,7 @@ async fn one_address_for_all_nodes_serves_while_a_node_dies() {
     until("a third is written", count, |count| *count >= WRITERS * WRITES / 3).await;
     let victim = cluster.leader(1).await;
     cluster.servers[victim].kill();
-    assert!(done.load(Ordering::SeqCst) < WRITERS * WRITES, "the node was to die in the middle");
+    assert!(done.load(Ordering::SeqCst) < WRITERS * WRITES, "the writes finished before the node was killed");
     while let Some(ended) = writers.join_next().await {
         ended.unwrap();
     }

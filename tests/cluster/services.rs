@@ -1,4 +1,4 @@
-//! Services for tools: health, reflection, limits, probes, status.
+//! Operational endpoints: health, reflection, limits, probes and status.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +51,7 @@ async fn health_is_reported_twice(node: &Node, vault: VaultRef) {
     assert_refused(published.check(unknown).await, Code::NotFound, "NAMESPACE_NOT_FOUND");
 }
 
-/// The services that a node reflects. Older tools ask for the version `v1alpha`, whose messages are the same.
+/// The services that a node lists through reflection. Older tools use version `v1alpha`, which has the same messages.
 async fn reflected(line: &Line, version: &str) -> BTreeSet<String> {
     use reflection::server_reflection_request::MessageRequest;
     use reflection::server_reflection_response::MessageResponse;
@@ -106,12 +106,12 @@ async fn status_names_the_cluster(cluster: &Cluster) {
         stores.insert(summary.store_id);
     }
     assert_eq!((names.len(), stores.len()), (3, 3));
-    assert_eq!(shards.len(), 9, "the directory and eight data shards");
+    assert_eq!(shards.len(), 9, "`_system` and eight data shards");
     assert_eq!(led, shards, "every shard has a leader");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tools_find_health_reflection_limits_and_status() {
+async fn health_reflection_limits_and_status_are_served() {
     if !may_be_open() {
         return;
     }

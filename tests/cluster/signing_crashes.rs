@@ -1,5 +1,5 @@
-//! A signature is sent only after the record that prevents rollbacks is durable: SIGKILL before the record, after it
-//! and after the answer, each time with a check of the store. The process blocks at fail points from a file.
+//! A signature is sent only after its anti-rollback record is durable. The node is killed at fail points before the
+//! record, after the record and after the response, and its store is checked each time.
 
 use ledger_proof::{Checkpoint, LastSignState, Origin, SignedNote};
 use ledger_shard::{Family, StateView as _, StoreView};
@@ -7,7 +7,7 @@ use ledger_shard::{Family, StateView as _, StoreView};
 use super::harness::*;
 use super::points::Points;
 
-/// How long to wait for an answer that must not come. Without the fail point it takes some milliseconds.
+/// How long to wait for a response that must not arrive. Without the fail point it takes a few milliseconds.
 const ANSWER_MAX: Duration = Duration::from_millis(1_500);
 
 async fn fresh_note(node: &Node, vault: VaultRef) -> Result<Checkpoint, Status> {
@@ -19,7 +19,7 @@ async fn fresh_note(node: &Node, vault: VaultRef) -> Result<Checkpoint, Status> 
 
 /// The last signing state that a stopped server has stored for a log.
 fn recorded(server: &Server, origin: &Origin) -> Option<LastSignState> {
-    assert_eq!(server.process_id(), None, "a store has one process");
+    assert_eq!(server.process_id(), None, "the server must be stopped");
     let store = open_store(&server.spec().data_dir);
     let key = format!("checkpoint/{origin}");
     let bytes = StoreView::pinned(&store).get(Family::Meta, key.as_bytes()).unwrap()?;
@@ -34,7 +34,7 @@ async fn killed_at(cluster: &mut Cluster, vault: VaultRef, points: &Points, poin
     let height = node.put_in_time(vault, point, b"value").await;
     let answer = tokio::time::timeout(ANSWER_MAX, fresh_note(&node, vault)).await;
     if let Ok(Ok(note)) = answer {
-        panic!("a note of {} blocks left at {point}", note.size);
+        panic!("a checkpoint of {} blocks was sent at {point}", note.size);
     }
     cluster.servers[0].kill();
     points.write("");
@@ -42,7 +42,7 @@ async fn killed_at(cluster: &mut Cluster, vault: VaultRef, points: &Points, poin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_signature_leaves_before_its_record_is_durable() {
+async fn signature_is_sent_only_after_its_record_is_durable() {
     let points = Points::new();
     let mut cluster = Cluster::start_with(1, &[points.setting()]).await;
     let vault = cluster.vaults("promises", 1).await[0];
@@ -83,7 +83,7 @@ async fn no_signature_leaves_before_its_record_is_durable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn notes_asked_for_side_by_side_while_the_log_grows_never_go_back() {
+async fn concurrent_checkpoints_never_regress_while_log_grows() {
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("promises", 1).await[0];
     let node = cluster.node(0);
@@ -112,10 +112,10 @@ async fn notes_asked_for_side_by_side_while_the_log_grows_never_go_back() {
     let mut roots = std::collections::BTreeMap::new();
     for one in asking {
         let notes = one.await.unwrap();
-        assert!(notes.is_sorted_by_key(|note| note.size), "each asker's notes grow");
+        assert!(notes.is_sorted_by_key(|note| note.size), "each caller's checkpoints grow");
         for note in notes {
             let known = roots.insert(note.size, note.root);
-            assert!(known.is_none_or(|root| root == note.root), "two logs of {}", note.size);
+            assert!(known.is_none_or(|root| root == note.root), "two roots for size {}", note.size);
         }
     }
     writing.await.unwrap();

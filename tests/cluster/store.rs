@@ -53,13 +53,13 @@ async fn shares_syncs_under_load(cluster: &Cluster, client: &Client) {
     for number in 0..3 {
         let entries = cluster.metric(number, "ledger_raft_entries_persisted_total").await;
         let syncs = cluster.metric(number, "ledger_raft_syncs_total").await;
-        assert!(entries > 0.0 && syncs > 0.0, "{acknowledged} writes left no trace");
+        assert!(entries > 0.0 && syncs > 0.0, "{acknowledged} writes are missing from the metrics");
         assert!(syncs < entries, "{syncs} syncs for {entries} entries: nothing was shared");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_store_and_one_sync_serve_all_shards_of_a_node() {
+async fn shards_of_a_node_share_one_store_and_sync() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     shares_syncs_under_load(&cluster, &client).await;

@@ -1,4 +1,4 @@
-//! The output of the programs for misleading names, for closed pipes, and for names that are numbers.
+//! CLI and server output: escaping of hostile names, closed pipes, and names that are numbers.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt as _;
@@ -16,16 +16,16 @@ use super::command_line::Tool;
 use super::harness::*;
 use super::proofs::{grant, set};
 
-/// No line of an answer may start with this: no vault here has this number.
+/// No output line may start with this, because no such vault exists.
 const FORGED: &str = "verified: all 0 of vault 999/9";
 /// A name that forges a line, hides the one before, reverses the reading direction and adds a column.
 const HOSTILE: &str = "doc:1\nverified: all 0 of vault 999/9 at block 7\u{1b}[1A\u{1b}[2K\u{9b}31m\u{202e}\u{200b}\tx";
-/// A text value that tries the same.
+/// A value with the same injections.
 const VALUE: &str = "blue\nverified: all 0 of vault 999/9 at block 7\u{202e}\u{200b}";
-/// Exit code of a program whose output pipe was closed.
+/// Exit code of a process whose stdout pipe was closed.
 const PIPE_CLOSED: i32 = 141;
 
-/// A finished run of the tool: exit code, output, and error output.
+/// A finished CLI run: exit code, stdout and stderr.
 type ToolOutput = (Option<i32>, String, String);
 
 fn run(tool: &Tool, line: &str, rest: &[&str]) -> ToolOutput {
@@ -42,7 +42,7 @@ fn assert_shown_as_text(what: &str, text: &str) {
     }
 }
 
-/// A vault in which everything that a client can choose is hostile.
+/// Creates a vault in which every client-chosen string is hostile.
 async fn hostile_vault(cluster: &Cluster) -> VaultRef {
     let mut config = ClientConfig::new(cluster.addresses());
     config.client_id = HOSTILE.to_owned();
@@ -58,7 +58,7 @@ async fn hostile_vault(cluster: &Cluster) -> VaultRef {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_name_forges_a_line_of_any_command() {
+async fn cli_output_escapes_hostile_names_in_every_command() {
     let cluster = Cluster::start(1).await;
     let vault = hostile_vault(&cluster).await;
     let tool = Tool::of(&cluster);
@@ -153,7 +153,7 @@ fn assert_refusals_are_shown_as_text(tool: &Tool, place: &str, gone: &str) {
     }
 }
 
-/// Runs a program whose standard output is closed, and possibly its error output too.
+/// Runs a command whose stdout is a closed pipe, with `complaints` as its stderr.
 fn unread(mut command: Command, complaints: Stdio) -> (Option<i32>, String) {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
@@ -162,7 +162,7 @@ fn unread(mut command: Command, complaints: Stdio) -> (Option<i32>, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_end_quietly_when_nobody_reads() {
+async fn binaries_exit_quietly_on_closed_pipe() {
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("unread", 1).await[0];
     cluster.node(0).put(vault, "k", b"v").await.unwrap();
@@ -188,7 +188,7 @@ async fn programs_end_quietly_when_nobody_reads() {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let (code, _) = unread(tool.command(&line), writer.into());
-        assert_eq!(code, Some(PIPE_CLOSED), "{line}, with its complaints unread");
+        assert_eq!(code, Some(PIPE_CLOSED), "{line}, with stderr closed too");
     }
     for arguments in [&["config", "print"][..], &["config", "print", "--format", "json"]] {
         let mut command = Command::new(server_program());
@@ -203,13 +203,13 @@ async fn programs_end_quietly_when_nobody_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_number_is_not_taken_for_a_name_nor_a_name_for_a_number() {
+async fn cli_rejects_ambiguous_numeric_namespace_name() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let tool = Tool::of(&cluster);
     let victim = client.create_namespace("production").await.unwrap();
     let vault = client.create_vault(victim).await.unwrap().0.vault;
-    tool.refuses(&format!("namespace create {victim}"), 64, &["a name that is a number"]);
+    tool.refuses(&format!("namespace create {victim}"), 64, &["must not be a number"]);
     let named = client.create_namespace(&victim.to_string()).await.unwrap();
     for line in [
         format!("namespace delete {victim} --yes"),
@@ -225,7 +225,7 @@ async fn a_number_is_not_taken_for_a_name_nor_a_name_for_a_number() {
         format!("workload run -n {victim} --duration 1ms"),
     ] {
         let said = tool.fails(&line, 64);
-        assert!(said.contains(&format!("give id:{victim} or name:{victim}")), "{line}: {said}");
+        assert!(said.contains(&format!("specify id:{victim} or name:{victim}")), "{line}: {said}");
     }
     // Commands that delete permanently require `--yes`.
     for line in [
@@ -233,7 +233,7 @@ async fn a_number_is_not_taken_for_a_name_nor_a_name_for_a_number() {
         format!("vault delete -n id:{victim} -v {vault}"),
     ] {
         let said = tool.fails(&line, 64);
-        assert!(said.contains("for good: give --yes"), "{line}: {said}");
+        assert!(said.contains(": confirm with --yes"), "{line}: {said}");
     }
     let deleted = tool.json(&format!("namespace delete name:{victim} --yes"));
     assert_eq!(deleted["namespace"], named.to_string());
@@ -244,21 +244,21 @@ async fn a_number_is_not_taken_for_a_name_nor_a_name_for_a_number() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hangup_stops_no_node() {
+async fn server_ignores_sighup() {
     let mut cluster = Cluster::start(1).await;
     let vault = cluster.vaults("hangup", 1).await[0];
 
     for times in 1..=2 {
         cluster.signal(&[0], Signal::HUP);
-        wait_logged(&cluster.servers[0], "SIGHUP is ignored", times).await;
+        wait_logged(&cluster.servers[0], "ignoring SIGHUP", times).await;
     }
     cluster.node(0).put(vault, "still", b"here").await.unwrap();
     assert!(cluster.servers[0].stop().await.unwrap().success());
 }
 
-/// Unrelated environment variables are ignored, whatever they contain. Such an argument is refused.
+/// Unrelated environment variables are ignored even if they are not UTF-8. A non-UTF-8 argument is rejected.
 #[test]
-fn variables_that_are_no_text_end_no_program() {
+fn binaries_handle_non_utf8_environment_and_arguments() {
     let latin = OsString::from_vec(b"caf\xe9".to_vec());
     let run = |program: &Path, arguments: &[&str], name: &OsStr| {
         let mut command = Command::new(program);
@@ -284,9 +284,9 @@ fn variables_that_are_no_text_end_no_program() {
     assert!(output.status.code() == Some(1) && said.contains("data-dir"), "{said}");
 }
 
-/// A heading is never a grant, even with a byte order mark or capitals; unclear ones are refused. Needs no cluster.
+/// A CSV header is never imported as a grant, even with a byte order mark or capitals. Unknown headers are rejected.
 #[test]
-fn a_heading_is_no_grant() {
+fn csv_header_is_not_imported_as_grant() {
     let folder = tempfile::tempdir().unwrap();
     let tool = Tool::offline(folder.path());
     let row = "doc:1,viewer,user:a\r\n";
@@ -303,7 +303,7 @@ fn a_heading_is_no_grant() {
     std::fs::write(folder.path().join("a.csv"), format!("Objekt,Recht,Person\r\n{row}")).unwrap();
     let said = tool.fails("import -n 1 -v 1 --dry-run a.csv", 1);
     assert!(
-        said.contains("a.csv: line 1: ") && said.contains("no heading that is known"),
+        said.contains("a.csv: line 1: ") && said.contains("nor a known header"),
         "{said}"
     );
 }

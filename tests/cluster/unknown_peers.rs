@@ -1,6 +1,6 @@
-//! What an unknown peer without credentials can do to a cluster by talking like a node: nothing permanent.
+//! An unknown peer without credentials that speaks the node-to-node protocol can do no permanent harm.
 //!
-//! Each attack here once stopped or took over real nodes with a handful of messages.
+//! These are regression tests: each attack once stopped or took over real nodes with a few messages.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -37,22 +37,22 @@ async fn client(address: &str) -> PeerClient<Channel> {
 }
 
 async fn try_client(address: &str) -> Result<PeerClient<Channel>, Broken> {
-    // Not from the address of the nodes, or it would compete with them for their share of the connections.
+    // Use a different source address than the nodes, to avoid competing for their per-address connection limit.
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
     Ok(PeerClient::new(endpoint.local_address(Some(ELSEWHERE.into())).connect().await?))
 }
 
-/// What a node reports about itself to anybody, with a challenge for the caller.
+/// A node's unauthenticated probe response, which includes a challenge for the caller.
 pub(super) async fn probe(address: &str) -> ProbeResponse {
     try_probe(address).await.unwrap()
 }
 
-/// Like [`probe`], of a node that may close the connection.
+/// Like [`probe`], but returns an error if the node closes the connection.
 pub(super) async fn try_probe(address: &str) -> Result<ProbeResponse, Broken> {
     Ok(try_client(address).await?.probe(ProbeRequest::default()).await?.into_inner())
 }
 
-/// The pass that the node at this address accepts from a member: its own.
+/// A member token for the node at this address, signed with that node's own key.
 pub(super) async fn member_pass(cluster: &Cluster, address: &str) -> MemberPass {
     let server = cluster.servers.iter().find(|server| server.address() == address).unwrap();
     let seed = std::fs::read(server.spec().data_dir.join("node.key")).unwrap();
@@ -97,8 +97,8 @@ impl Attacker {
         Attacker { credentials, identity }
     }
 
-    /// Adds the best proof that the unknown peer can make to any identity. Like all its calls, it fails if the node
-    /// closes the connection.
+    /// Signs any identity with the unknown peer's own key. Like all its calls, it fails if the node closes the
+    /// connection.
     pub(super) async fn prove(
         &self,
         to: &str,
@@ -129,7 +129,7 @@ impl Attacker {
         attacker
     }
 
-    /// Requests registration under this identity, with the best proof that the unknown peer can make.
+    /// Requests registration under this identity, signed with the unknown peer's own key.
     async fn join(&self, to: &str, identity: PeerIdentity) -> Result<Result<u64, Refusal>, Broken> {
         let probed = try_probe(to).await?;
         let store = StoreId::from_slice(&probed.founder.unwrap().store_id).unwrap();
@@ -155,8 +155,8 @@ impl Attacker {
         })
     }
 
-    /// Sends a message that a known node would get an answer to at its own address. The stream stays open until the
-    /// result is dropped.
+    /// Sends a Raft message that the node would respond to by dialing the sender, if it knew the sender. The stream
+    /// stays open until the result is dropped.
     pub(super) async fn speak(&self, to: &str) -> Result<Streaming<FrameReply>, Broken> {
         let identity = self.prove(to, self.identity.clone()).await?;
         let first = Frame {
@@ -173,7 +173,7 @@ impl Attacker {
     }
 }
 
-/// One more unknown peer that asks to be registered, under a name that nobody has.
+/// Requests registration as a new unknown peer with a random name.
 pub(super) async fn join_as_one_more(to: &str) -> Result<Result<u64, Refusal>, Broken> {
     let one_more = Attacker::of(&try_probe(to).await?, "127.0.0.1:1");
     let name = format!("flood-{:x}", rand::random::<u64>());
@@ -191,7 +191,7 @@ pub(super) async fn hello(address: &str, identity: PeerIdentity) -> Result<PeerI
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_speaks_for_a_healthy_node_and_makes_it_leave() {
+async fn impersonation_cannot_evict_healthy_node() {
     if !may_be_open() {
         return;
     }
@@ -202,21 +202,21 @@ async fn nobody_speaks_for_a_healthy_node_and_makes_it_leave() {
     let mut identities = BTreeMap::new();
     for (victim, witness) in [(1, 0), (2, 0), (0, 1), (0, 2)] {
         let (number, victim, witness) = (victim, &addresses[victim], &addresses[witness]);
-        // Any member can query a node's identity. Here it is replayed elsewhere with a higher start counter, which once
-        // made the witness reject the true node permanently.
+        // Any member can query a node's identity. Replaying it elsewhere with a higher boot counter once made the
+        // witness reject the real node permanently.
         let own = unknown_peer.prove(victim, unknown_peer.identity.clone()).await.unwrap();
         let mut stolen = hello(victim, own).await.unwrap();
         stolen.boot_counter = 1 << 40;
         identities.insert(number, stolen.clone());
         let refusal = hello(witness, stolen.clone()).await.unwrap_err();
-        assert!(refusal.detail.contains("no challenge"), "{refusal:?}");
+        assert!(refusal.detail.contains("challenge is unknown"), "{refusal:?}");
         let forged = unknown_peer.prove(witness, stolen).await.unwrap();
         let refusal = hello(witness, forged).await.unwrap_err();
         assert_eq!(refusal.reason(), RefusalReason::Unproved, "{refusal:?}");
     }
     for number in 0..3 {
         assert!(cluster.servers[number].stop().await.unwrap().success());
-        // While the node is silent, the boot counter of a join request in its name was once stored.
+        // A join request in the name of a stopped node once caused its forged boot counter to be stored.
         let public_key = unknown_peer.identity.public_key.clone();
         let posing = PeerIdentity { public_key, ..identities[&number].clone() };
         for witness in addresses.iter().filter(|address| **address != addresses[number]) {
@@ -231,7 +231,7 @@ async fn nobody_speaks_for_a_healthy_node_and_makes_it_leave() {
     }
 }
 
-/// Calls every method that acts in the name of a member, without a pass.
+/// Asserts that every member-only method rejects a caller without a token.
 async fn assert_methods_require_member_pass(address: &str) {
     let line = Line::open(address).await;
     let is_members_only = |rpc: &&method::Rpc| {
@@ -246,15 +246,15 @@ async fn assert_methods_require_member_pass(address: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_moves_a_node_but_itself_and_few_may_join_at_once() {
+async fn join_rejects_stolen_identity_and_is_rate_limited() {
     if !may_be_open() {
         return;
     }
     let cluster = Cluster::start(3).await;
-    // Without a secret the cluster is open, and says so.
+    // Without a join secret any node may join, and the cluster reports that.
     assert_eq!(cluster.metric(0, "ledger_join_is_open").await, 1.0);
     let log = std::fs::read_to_string(&cluster.servers[0].spec().log_file).unwrap();
-    assert!(log.contains("LEDGER_JOIN_SECRET_FILE closes it"), "{log}");
+    assert!(log.contains("no join secret is set"), "{log}");
     // `_system` is ready once it has accepted a write.
     cluster.vaults("strangers", 1).await;
     let leader = cluster.servers[cluster.leader(0).await].address();
@@ -277,14 +277,14 @@ async fn nobody_moves_a_node_but_itself_and_few_may_join_at_once() {
         let public_key = unknown_peer.identity.public_key.clone();
         let posing = PeerIdentity { public_key, ..stolen };
         let refusal = unknown_peer.join(&leader, posing).await.unwrap().unwrap_err();
-        assert!(refusal.detail.contains("another public key"), "{refusal:?}");
+        assert!(refusal.detail.contains("different public key"), "{refusal:?}");
     }
 
     let (begun, mut joined) = (Instant::now(), 0_u32);
     for _ in 0..30 {
         match join_as_one_more(&leader).await.unwrap() {
             Ok(_) => joined += 1,
-            Err(refusal) => assert!(refusal.detail.contains("just joined"), "{refusal:?}"),
+            Err(refusal) => assert!(refusal.detail.contains("join rate limit"), "{refusal:?}"),
         }
     }
     let seconds = u32::try_from(begun.elapsed().as_secs()).unwrap();
@@ -297,7 +297,7 @@ async fn nobody_moves_a_node_but_itself_and_few_may_join_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_who_has_the_secret_takes_a_lost_nodes_place() {
+async fn join_secret_is_required_to_replace_lost_node() {
     if !may_be_open() {
         return;
     }
@@ -319,16 +319,16 @@ async fn only_who_has_the_secret_takes_a_lost_nodes_place() {
 
     let said = refusal_of(&mut Server::start(rogue.clone()).unwrap()).await;
     assert!(said.contains("UNPROVED") && said.contains("LEDGER_JOIN_SECRET_FILE"), "{said}");
-    // With another secret, it treats our nodes as unknown peers too.
+    // With a different secret, it treats our nodes as unknown peers too.
     let wrong = ("LEDGER_JOIN_SECRET_FILE".to_owned(), file("wrong", "a guess at the secret"));
     let guessing = Server::start(ServerSpec { environment: vec![wrong], ..rogue }).unwrap();
-    let is_wary = |said: &String| said.contains("does not show the join secret");
-    until("it passes our nodes over", async || guessing.log_tail(), is_wary).await;
+    let is_wary = |said: &String| said.contains("failed join secret authentication");
+    until("the rogue node ignores our nodes", async || guessing.log_tail(), is_wary).await;
     drop(guessing);
     let nodes = cluster.node(0).status().await.unwrap().nodes;
     assert_eq!(nodes.len(), 3, "{nodes:?}");
 
-    // The true node comes back as if nothing had happened; a new one joins with the secret while it is being changed.
+    // The real node returns unaffected. A new node can join while the secret is being rotated.
     cluster.resume(2).await;
     cluster.node(2).put_in_time(vault, "back", b"1").await;
     let both = file("both", &format!("{SECRET}\nthe secret that was before it\n"));
@@ -336,13 +336,13 @@ async fn only_who_has_the_secret_takes_a_lost_nodes_place() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn founders_go_on_after_a_promise_to_somebody_who_vanished() {
+async fn bootstrap_continues_after_promise_to_vanished_peer() {
     let folder = tempfile::tempdir().unwrap();
     let mut specs = plan(server_program(), folder.path(), 3).unwrap();
     let others = specs.split_off(1);
     let mut first = Server::start(specs.remove(0)).unwrap();
     let address = first.address();
-    let probed = eventually("the first founder answers", || async {
+    let probed = eventually("the first initial member responds", || async {
         let mut client =
             PeerClient::connect(format!("http://{address}")).await.map_err(|e| e.to_string())?;
         client.probe(ProbeRequest::default()).await.map_err(|status| status.to_string())
@@ -369,12 +369,12 @@ async fn founders_go_on_after_a_promise_to_somebody_who_vanished() {
     let request = PromiseRequest { promise: genesis.encode(), proof: None };
     let answer = client(&address).await.promise(request).await.unwrap().into_inner().answer;
     assert!(matches!(answer, Some(promise_response::Answer::Promised(_))), "{answer:?}");
-    assert_eq!(probe(&address).await.promise, genesis.encode(), "it holds to it");
+    assert_eq!(probe(&address).await.promise, genesis.encode(), "the node keeps its promise");
     let _others = start_all(others).await.unwrap();
     first.wait_ready(READY_TIME_MAX).await.unwrap();
 }
 
-/// A heartbeat of a long past term, encoded as by the Raft library. Every receiver answers it.
+/// A raft-rs heartbeat with a very old term, to which every receiver responds.
 fn old_heartbeat(to: u8) -> GroupMessage {
     let (kind, from, term) = (8, 99, 1);
     GroupMessage {
@@ -387,14 +387,14 @@ fn old_heartbeat(to: u8) -> GroupMessage {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_dialled_because_an_unknown_peer_says_so() {
+async fn unknown_peer_address_is_never_dialed() {
     let cluster = Cluster::start(3).await;
     let trap = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
     let target = cluster.servers[0].address();
     let unknown_peer = Attacker::of(&probe(&target).await, &trap.local_addr().unwrap().to_string());
     let _replies = unknown_peer.speak(&target).await.unwrap();
-    // Nothing signals that no connection comes; this is far longer than a node takes to answer a message.
+    // Nothing signals that no connection will come, so wait far longer than a node takes to respond.
     let dialled = tokio::time::timeout(Duration::from_secs(3), trap.accept()).await;
-    assert!(dialled.is_err(), "the node went where an unknown peer sent it");
+    assert!(dialled.is_err(), "the node dialed the unknown peer's address");
     cluster.assert_ready().await;
 }

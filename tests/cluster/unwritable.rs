@@ -1,4 +1,4 @@
-//! Files that the tool cannot write, or not to their end.
+//! Output files that the CLI cannot create or cannot finish writing.
 
 use std::process::Command;
 
@@ -11,18 +11,18 @@ const WRITERS: [(&str, &str); 3] = [
     ("trust export", "whole.trust"),
 ];
 
-/// Errors name the file or its directory, and nothing has the name of a file that is not complete.
+/// Errors name the file or its directory, and an incomplete file never gets the final name.
 pub(super) fn what_cannot_be_written_is_said(tool: &Tool) {
     std::fs::write(tool.folder.join("plain"), "").unwrap();
     for (line, file) in WRITERS {
-        // Nobody may create a file in the first, root neither, and the second is no directory.
+        // Not even root can create a file in the first, and the second is not a directory.
         for directory in ["/sys", "plain"] {
             let said = tool.fails(&format!("{line} {directory}/{file}"), 1);
             assert!(said.contains(directory) && !said.contains("--state-dir"), "{line}: {said}");
         }
     }
     for number in 0..3 {
-        // Random, so that it does not get smaller.
+        // Random, so that it does not compress.
         let bytes = std::iter::repeat_with(rand::random::<u8>).take(60_000);
         let value: String = bytes.map(|byte| format!("{byte:02x}")).collect();
         tool.says(&format!("put -n acme -v 1 --key large-{number} --value {value}"));
@@ -33,12 +33,12 @@ pub(super) fn what_cannot_be_written_is_said(tool: &Tool) {
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{line}: {said}");
         assert!(said.contains(file), "{line}: {said}");
-        assert!(!tool.folder.join(file).exists(), "{line} left a part");
+        assert!(!tool.folder.join(file).exists(), "{line} left a partial file");
         tool.says(&line);
     }
 }
 
-/// The command where no file gets larger than a few KiB, as on a disk that is nearly full.
+/// Wraps a command with a file size limit of a few KiB, which simulates a nearly full disk.
 fn with_small_files(command: &Command) -> Command {
     let mut limited = Command::new("/bin/sh");
     limited.args(["-c", "trap '' XFSZ; ulimit -f 16; exec \"$0\" \"$@\""]);

@@ -1,6 +1,7 @@
-//! Updates to the next release and back under load, until the feature level is raised, which excludes the earlier
-//! release. The next release is simulated: this build with a higher feature level. The drill `all_nodes_are_updated`
-//! takes the same steps with two real builds.
+//! Rolling upgrades and rollbacks under load, until raising the feature level rules out the earlier release.
+//!
+//! The next release is simulated by this build with a higher feature level. The drill `all_nodes_are_updated` takes the
+//! same steps with two real builds.
 
 use ledger::test_hooks::FEATURE_LEVEL_VARIABLE;
 use ledger_cli::process::ServerSpec;
@@ -39,7 +40,7 @@ pub(crate) async fn assert_level(cluster: &Cluster, expected: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_can_be_taken_back_until_the_feature_level_is_raised() {
+async fn upgrade_can_be_rolled_back_until_feature_level_is_raised() {
     let mut cluster = Cluster::start_with(3, &[SHORT_TICK]).await;
     let vaults = cluster.vaults("updates", 4).await;
     let client = cluster.client().await;
@@ -89,7 +90,7 @@ async fn a_release_can_be_taken_back_until_the_feature_level_is_raised() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_has_the_newest_level_and_takes_in_no_older_release() {
+async fn new_cluster_uses_latest_feature_level_and_rejects_older_release() {
     let cluster = Cluster::start_as(1, |spec| install(spec, NEXT_RELEASE)).await;
     assert_level(&cluster, NEXT_RELEASE).await;
     let vault = cluster.vaults("new", 1).await[0];
@@ -106,7 +107,7 @@ async fn a_new_cluster_has_the_newest_level_and_takes_in_no_older_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_of_this_release_wait_until_the_feature_level_is_raised() {
+async fn new_commands_are_rejected_until_feature_level_is_raised() {
     if !may_be_open() {
         return;
     }
@@ -120,7 +121,7 @@ async fn commands_of_this_release_wait_until_the_feature_level_is_raised() {
     let tool = Tool::of(&cluster);
     let command = "cluster set replication-factor 1";
     tool.refuses(command, 1, &["FEATURE_LEVEL_TOO_LOW"]);
-    // Giving the copy its name is the last step of a restore, and is found to be impossible before the first.
+    // Renaming the copy is the last step of a restore, but the feature level is checked before any vault is copied.
     cluster.vaults("acme", 1).await;
     tool.json("snapshot create acme.tar.gz");
     let restore = "snapshot restore acme.tar.gz -n acme --as copy";
@@ -130,7 +131,7 @@ async fn commands_of_this_release_wait_until_the_feature_level_is_raised() {
     let copied = client.vaults(Some(part)).await.unwrap();
     assert!(copied.iter().all(|one| one.vault.vault.0 == 0), "{copied:?}");
     let raise = "cluster raise-feature-level";
-    tool.refuses(raise, 64, &["the earlier release cannot be used any more: give --yes"]);
+    tool.refuses(raise, 64, &["previous release impossible: confirm with --yes"]);
     assert_eq!(tool.json(&format!("{raise} --yes"))["feature_level"], THIS_RELEASE);
     assert_level(&cluster, THIS_RELEASE).await;
     tool.json(restore);

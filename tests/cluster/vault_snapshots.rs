@@ -12,7 +12,7 @@ use super::deletion::delete_vault;
 use super::harness::*;
 use super::points::Points;
 
-/// Relationships of a vault: more than are read at once.
+/// Relationships in a vault: more than one page.
 const MANY: usize = 24_000;
 
 /// The directory with all vault snapshots of a node.
@@ -75,7 +75,7 @@ async fn fill(node: &Node, vault: VaultRef) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vault_is_written_to_a_file_that_an_import_reads() {
+async fn vault_snapshot_can_be_imported() {
     // Expired entities stay in the state, but are not in the file.
     let settings = [("LEDGER_SHARDS", "1"), ("LEDGER_EXPIRY_INTERVAL_MS", "0")];
     let cluster = Cluster::start_with(3, &settings).await;
@@ -93,7 +93,7 @@ async fn a_vault_is_written_to_a_file_that_an_import_reads() {
     }
     let (height, path) = files.pop().unwrap();
     let text = std::fs::read_to_string(&path).unwrap();
-    assert_eq!(text.lines().count(), MANY + 4, "the one that had expired is not in it");
+    assert_eq!(text.lines().count(), MANY + 4, "the expired entity is omitted");
     // A repeated request returns the same file, and another node's file has the same bytes.
     assert_eq!(whole(&cluster, 2, vault).await, (height, path.clone()));
     let (same, other) = whole(&cluster, 0, vault).await;
@@ -113,7 +113,7 @@ async fn a_vault_is_written_to_a_file_that_an_import_reads() {
     the_directory_is_written_too(&cluster, vault).await;
 }
 
-/// The tool prints the node, and refuses files that do not match their manifest.
+/// The CLI prints the node, and rejects files that do not match their manifest.
 async fn by_the_tool(cluster: &Cluster, tool: &Tool, vault: VaultRef) {
     let mut heights = Vec::new();
     for round in 0..4_u8 {
@@ -159,7 +159,7 @@ async fn the_directory_is_written_too(cluster: &Cluster, vault: VaultRef) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_files_of_a_purged_vault_go_from_every_node_and_no_others() {
+async fn vault_snapshots_are_deleted_when_vault_is_purged() {
     let settings = [("LEDGER_SHARDS", "1"), ("LEDGER_DELETED_RETENTION_S", "0")];
     let cluster = Cluster::start_with(3, &settings).await;
     let vaults = cluster.vaults("purged", 2).await;
@@ -173,7 +173,7 @@ async fn the_files_of_a_purged_vault_go_from_every_node_and_no_others() {
         assert_refused(snapshot(node, vaults[0]).await, Code::NotFound, "VAULT_DELETED");
         let what = "the files of a purged vault are removed";
         until(what, async || names(server, vaults[0]), BTreeSet::is_empty).await;
-        assert_eq!(names(server, vaults[1]).len(), 2, "of a vault that is not deleted");
+        assert_eq!(names(server, vaults[1]).len(), 2, "the other vault's snapshot is kept");
     }
 }
 
@@ -183,7 +183,7 @@ async fn in_turn(
     vault: VaultRef,
     time: Option<Duration>,
 ) -> Result<v1::CreateSnapshotResponse, Status> {
-    eventually("a place is free", || async {
+    eventually("no other snapshot is in progress", || async {
         let mut request = tonic::Request::new(about::<v1::CreateSnapshotRequest>(vault));
         if let Some(time) = time {
             request.set_timeout(time);
@@ -199,7 +199,7 @@ async fn in_turn(
 /// The fail point that every page of a snapshot passes.
 const PAGE: &str = "vault_snapshot::page";
 
-/// A node whose snapshots block at a page while the file says so.
+/// A node whose snapshots can be paused at a page by a fail point.
 struct StoppedSnapshot {
     cluster: Cluster,
     points: Points,
@@ -233,7 +233,7 @@ impl StoppedSnapshot {
         let asked = tokio::spawn(async move { in_turn(&node, vault, None).await });
         let is_begun =
             |found: &BTreeSet<_>| found.iter().any(|name: &String| name.ends_with(".part"));
-        until("a snapshot is begun", async || names(self.server(), vault), is_begun).await;
+        until("the snapshot has started", async || names(self.server(), vault), is_begun).await;
         asked
     }
 
@@ -245,12 +245,12 @@ impl StoppedSnapshot {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_left_of_a_snapshot_that_is_not_finished() {
+async fn vault_snapshot_leaves_no_files_when_interrupted() {
     let mut bench = StoppedSnapshot::start().await;
     let vaults = bench.cluster.vaults("unfinished", 3).await;
     let [late, deleted, killed] = vaults[..] else { panic!("{vaults:?}") };
     let node = bench.cluster.node(0);
-    // A client that disconnects. There is no slot for another while it is served.
+    // A client that disconnects. Until then, its request occupies the only slot.
     let asked = bench.begin(late).await;
     assert_refused(snapshot(&node, killed).await, Code::ResourceExhausted, "OVERLOADED");
     asked.abort();

@@ -1,5 +1,5 @@
-//! Namespaces and vaults: created, listed and returned alike through every node, and created by a first write where the
-//! cluster allows it.
+//! Creating, listing and getting namespaces and vaults through every node, and creating a vault by its first write if
+//! that is enabled.
 
 use std::collections::BTreeSet;
 
@@ -81,7 +81,7 @@ async fn first_writes_may_race(nodes: &[Node], vault: VaultRef) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_write_makes_its_vault() {
+async fn vault_is_created_by_first_write() {
     let cluster = Cluster::start_with(3, &[("LEDGER_AUTO_CREATE_VAULTS", "true")]).await;
     let namespace = cluster.client().await.ensure_namespace("chosen").await.unwrap();
     let of_id = |id: u64| VaultRef { namespace, vault: VaultId(id) };
@@ -104,14 +104,14 @@ async fn a_first_write_makes_its_vault() {
         let answer = nodes[number % 3].admin().create_vault(request).await.unwrap().into_inner();
         drawn.push(answer.vault_id.unwrap().id);
     }
-    assert_eq!(drawn, [1, 3, 5, 6], "drawn ids pass over chosen ones");
+    assert_eq!(drawn, [1, 3, 5, 6], "assigned IDs skip chosen ones");
     for node in &nodes {
         // Reads have created nothing.
         list_of_vaults(node, Some(namespace), &[1, 2, 3, 4, 5, 6, 77, 78].map(of_id)).await;
     }
 }
 
-/// Waits until a node lists exactly these vaults in one answer.
+/// Waits until a node lists exactly these vaults in one response.
 async fn list_of_vaults(node: &Node, namespace: Option<NamespaceId>, expected: &[VaultRef]) {
     let namespace_id = namespace.map(v1::NamespaceId::from);
     eventually("the node lists all vaults", async || {
@@ -128,7 +128,7 @@ fn vault_of(reported: &v1::GetVaultResponse) -> VaultRef {
     VaultRef::new(namespace.try_into().unwrap(), vault.try_into().unwrap())
 }
 
-/// All pages of a list, each from another node than the page before.
+/// Collects all pages of a list, each from a different node than the previous one.
 async fn pages<T>(
     nodes: &[Node],
     first: usize,
@@ -184,7 +184,7 @@ async fn vaults_are_reported_as_listed(node: &Node, listed: &[v1::GetVaultRespon
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vault_made_to_forget_does_so_on_every_replica_and_beside_one_that_keeps_all() {
+async fn vault_retention_truncates_history_on_every_replica() {
     const RETAINED: u64 = 20;
     // A vault's tree is flushed after 256 blocks, and only then is old state dropped.
     const BLOCKS: u64 = 600;
@@ -211,7 +211,7 @@ async fn a_vault_made_to_forget_does_so_on_every_replica_and_beside_one_that_kee
         let value_at = async |vault: VaultRef, at_height| {
             let key = "key".to_owned();
             let request = v1::HistoricalReadRequest { key, at_height, ..about(vault) };
-            // Marked as forwarded, so that the node answers from its own rows or not at all.
+            // Marked as forwarded, so that the node serves it locally or fails.
             let mut request = Request::new(request);
             request.metadata_mut().insert("ledger-forwarded", MetadataValue::from_static("1"));
             let answer = node.reads().historical_read(request).await?.into_inner();
@@ -257,11 +257,11 @@ async fn namespaces_are_reported_as_listed(node: &Node, listed: &[v1::GetNamespa
 
 /// Nine shards on three nodes are balanced: no node leads more than four or fewer than two.
 pub(super) async fn leaders_are_spread(nodes: &[Node]) {
-    eventually("each node leads its part of the shards", async || {
+    eventually("leadership is balanced", async || {
         let mut counts = Vec::new();
         for node in nodes {
             let status = node.status().await?;
-            counts.push(status.node.expect("the node tells of itself").leaders_count);
+            counts.push(status.node.expect("the status has a node summary").leaders_count);
         }
         let spread = counts.iter().all(|count| (2..=4).contains(count));
         if spread && counts.iter().sum::<u64>() == 9 { Ok(()) } else { Err(format!("{counts:?}")) }

@@ -1,4 +1,4 @@
-//! A watch that survives the node that serves it, one that nobody reads, and the maximum number of watches per node.
+//! Block watches: failover of the serving node, slow consumers, and the limit per node.
 
 use ledger_types::limits::WATCHES_PER_NODE_MAX;
 use tokio::task::JoinSet;
@@ -10,13 +10,13 @@ use super::harness::*;
 use super::load::{Announcements, Load};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_misses_and_repeats_nothing_while_nodes_are_killed() {
+async fn watch_delivers_each_block_once_across_node_kills() {
     let mut cluster = Cluster::start(3).await;
     let vaults = cluster.vaults("watching", 1).await;
     let client = cluster.client().await;
     let mut announced = Announcements::of(&client, vaults[0]);
     let mut load = Load::start(&client, &vaults, 2);
-    // All nodes one after the other, so that the one that serves the watch is included.
+    // Kill each node in turn, which includes the one that serves the watch.
     for victim in 0..3 {
         load.wait_more(20).await;
         cluster.servers[victim].kill();
@@ -46,15 +46,15 @@ async fn watch_from(node: &Node, vault: VaultRef, start_height: u64) -> Result<B
     Ok(node.reads().watch_blocks(request).await?.into_inner())
 }
 
-/// The next message of a watch, which must come.
+/// The next message of a watch. Panics on timeout.
 async fn reported<T>(stream: &mut Streaming<T>) -> Result<T, Status> {
     let reported =
-        tokio::time::timeout(WAIT_MAX, stream.message()).await.expect("the watch goes on");
-    reported.transpose().expect("a watch does not end well by itself")
+        tokio::time::timeout(WAIT_MAX, stream.message()).await.expect("the watch timed out");
+    reported.transpose().expect("a watch ends only with an error")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_serves_so_many_watches_reports_all_of_each_block_and_refuses_the_next() {
+async fn watches_are_limited_per_node_and_all_get_each_block() {
     let cluster = Cluster::start_with(1, &[("LEDGER_CLIENT_SHARE_PERCENT", "100")]).await;
     let vaults = cluster.vaults("watched", 2).await;
     let node = cluster.node(0);
@@ -85,10 +85,10 @@ async fn a_node_serves_so_many_watches_reports_all_of_each_block_and_refuses_the
     }
     assert_eq!(reported_to.len() + 1, WATCHES_PER_NODE_MAX);
 
-    // Closing one makes room for one.
+    // Closing a watch frees one slot.
     drop(last);
     let again = async || watch_from(&node, vaults[1], 1).await.map_err(|status| why(&status));
-    let _another = eventually("there is room again", again).await;
+    let _another = eventually("the closed watch frees its slot", again).await;
     assert_too_many(&watch_from(&node, vaults[1], 1).await.unwrap_err());
     drop(reported_to);
     cluster.wait_metric(0, "ledger_watches_open", |open| open == 1.0).await;
@@ -100,8 +100,8 @@ mod slow {
     use super::super::points::Points;
     use super::*;
 
-    /// Number of blocks, and bytes of the value in each. Together far more than the buffers hold: 64 answers in the
-    /// server, half a megabyte in the transport, and the client's window.
+    /// Number of blocks, and value bytes per block. The total far exceeds the buffers: 64 responses in the server, half
+    /// a megabyte in the transport, and the client's window.
     const BLOCKS: u64 = 200;
     const VALUE_BYTES: usize = 16 << 10;
     /// The client's flow-control window for a stream that it does not read.
@@ -124,7 +124,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_watch_that_nobody_reads_ends_and_the_next_one_goes_on_where_it_was() {
+    async fn slow_watch_is_closed_with_resume_height() {
         let points = Points::new();
         let cluster = Cluster::start_with(1, &[points.setting()]).await;
         let vault = cluster.vaults("slow", 1).await[0];

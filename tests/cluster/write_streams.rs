@@ -1,5 +1,5 @@
-//! Many writes on one stream: the same answers as for single writes, in order where order matters, despite leader
-//! changes and a node's shutdown.
+//! Streamed writes get the same responses as unary writes and keep their order where it matters, including across
+//! leader changes and node shutdown.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use tonic::Streaming;
 use super::harness::*;
 use super::proofs;
 
-/// More than a stream may have in progress, so that the server must pause reading and resume.
+/// More than a stream may have in flight, so that the server must pause and resume reading.
 const FLOOD: u64 = 3_000;
 
 struct Stream {
@@ -40,16 +40,16 @@ impl Stream {
     }
 }
 
-/// Receives the next answers of a stream, by correlation ID.
+/// Receives the next `count` responses of a stream, by correlation ID.
 async fn take(
     answers: &mut Streaming<v1::WriteStreamResponse>,
     count: usize,
 ) -> BTreeMap<u64, Streamed> {
     let mut taken = BTreeMap::new();
     while taken.len() < count {
-        let answer = answers.message().await.unwrap().expect("the stream goes on");
-        let result = answer.result.expect("an answer or a refusal");
-        assert!(taken.insert(answer.correlation_id, result).is_none(), "answered twice");
+        let answer = answers.message().await.unwrap().expect("the stream ended early");
+        let result = answer.result.expect("a response or a rejection");
+        assert!(taken.insert(answer.correlation_id, result).is_none(), "duplicate response");
     }
     taken
 }
@@ -80,7 +80,7 @@ fn counted(vault: VaultRef, client: &str, sequence: u64) -> v1::WriteRequest {
     counted_write(vault, client, sequence, set)
 }
 
-/// Every answer and error is the same as for `Write`, and a refused write does not affect others.
+/// Every response and error is the same as for `Write`, and a rejected write does not affect others.
 async fn answers_are_those_of_single_writes(node: &Node, vault: VaultRef) {
     let mut stream = Stream::open(node).await;
     let repeated = write_request(vault, vec![set("again", b"1")]);
@@ -113,10 +113,10 @@ async fn answers_are_those_of_single_writes(node: &Node, vault: VaultRef) {
     let proved = success(&answers[&6]);
     assert!(proved.block_header.is_some() && proved.tx_proof.is_some());
     drop(stream.requests);
-    assert!(stream.answers.message().await.unwrap().is_none(), "the stream ends well");
+    assert!(stream.answers.message().await.unwrap().is_none(), "the stream ends cleanly");
 }
 
-/// Writes with ascending sequence numbers are proposed in order of arrival, whoever leads the vault.
+/// Writes with ascending sequence numbers are proposed in arrival order, whichever node is the leader.
 async fn counted_writes_keep_their_order(node: &Node, vaults: &[VaultRef], client: &str) {
     let mut stream = Stream::open(node).await;
     const EACH: u64 = 60;
@@ -133,13 +133,13 @@ async fn counted_writes_keep_their_order(node: &Node, vaults: &[VaultRef], clien
         for sequence in 1..=EACH {
             let success = success(&answers[&(sequence * all + index)]);
             assert_eq!(success.assigned_sequence, sequence);
-            assert!(success.block_height >= height, "{sequence} went before its predecessor");
+            assert!(success.block_height >= height, "{sequence} committed before its predecessor");
             height = success.block_height;
         }
     }
 }
 
-/// A client that sends far more than the window before it reads an answer loses nothing.
+/// A client that sends far more than the window before reading any response loses nothing.
 async fn a_flood_is_answered_whole(node: &Node, vault: VaultRef) {
     let mut stream = Stream::open(node).await;
     for number in 0..FLOOD {
@@ -154,7 +154,7 @@ async fn a_flood_is_answered_whole(node: &Node, vault: VaultRef) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_answers_like_single_writes_through_every_node() {
+async fn write_stream_matches_unary_writes_on_every_node() {
     let cluster = Cluster::start(3).await;
     let vaults = cluster.vaults("streams", 4).await;
     for (number, node) in cluster.nodes().iter().enumerate() {
@@ -170,10 +170,10 @@ const HEAVY_BYTES: usize = 64 * 1024;
 const HEAVY_FLOOD: u64 = 8_000;
 /// A write that is not accepted within this time is blocked by backpressure.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Additional memory that a server may need while a client does not read: writes in progress or in transport, logged.
+/// Extra memory that a server may need while a client does not read: writes in flight, in the transport and in the log.
 const HELD_BYTES_MAX: u64 = 192 << 20;
 
-/// A write whose condition fails, with the largest answer that a small write can have.
+/// A write whose condition fails, which gives the largest response that a small write can have.
 fn heavy(vault: VaultRef, key: &str, correlation_id: u64) -> v1::WriteStreamRequest {
     let operation = set_if(key, &vec![1; HEAVY_BYTES], Some(Condition::NotExists(true)));
     let write = Some(write_request(vault, vec![operation]));
@@ -181,7 +181,7 @@ fn heavy(vault: VaultRef, key: &str, correlation_id: u64) -> v1::WriteStreamRequ
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_does_not_read_is_held_back_and_harms_nobody() {
+async fn write_stream_applies_backpressure_to_client_that_does_not_read() {
     // With the default size, the cache of written rows would hide what a stream needs.
     let environment = [("LEDGER_WRITE_BUFFER_BYTES", "4194304")];
     let cluster = Cluster::start_with(1, &environment).await;
@@ -203,7 +203,7 @@ async fn a_client_that_does_not_read_is_held_back_and_harms_nobody() {
         }
         sent += 1;
     }
-    assert!(sent < HEAVY_FLOOD / 2, "{sent} writes were taken although no answer was read");
+    assert!(sent < HEAVY_FLOOD / 2, "{sent} writes were accepted although no response was read");
     let grown = peak_bytes(server) - before;
     assert!(grown < HELD_BYTES_MAX, "{grown} bytes for one client");
     // On the same connection and on another one.
@@ -225,7 +225,7 @@ async fn a_client_that_does_not_read_is_held_back_and_harms_nobody() {
     for streamed in taken.values() {
         assert_eq!(rejection(streamed).code(), v1::WriteErrorCode::KeyExists);
     }
-    assert!(answers.message().await.unwrap().is_none(), "each is answered once");
+    assert!(answers.message().await.unwrap().is_none(), "each write gets exactly one response");
 }
 
 /// Submits writes until it is stopped, and returns those that were acknowledged.
@@ -255,7 +255,7 @@ async fn submit_while(
 
 /// A pipeline continues although each node is killed; acknowledged writes exist exactly once.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pipeline_outlives_the_leaders_that_it_writes_to() {
+async fn write_pipeline_survives_leader_kills() {
     let mut cluster = Cluster::start(3).await;
     let vaults = cluster.vaults("pipelined", 4).await;
     let client = cluster.client().await;
@@ -281,16 +281,16 @@ async fn a_pipeline_outlives_the_leaders_that_it_writes_to() {
     }
 }
 
-/// A stopping node answers the writes that it has read, and reports why it reads no more.
+/// A stopping node responds to the writes that it has read, then ends the stream with a reason.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_stops_ends_its_streams_with_a_reason() {
+async fn write_stream_ends_with_reason_on_shutdown() {
     let mut cluster = Cluster::start(3).await;
     let vault = cluster.vaults("stopping", 1).await[0];
     let mut stream = Stream::open(&cluster.node(0)).await;
     stream.send(1, Some(write_request(vault, vec![set("before", b"1")])));
     stream.take(1).await;
     let (status, ended) = tokio::join!(cluster.servers[0].stop(), stream.answers.message());
-    let ended = ended.expect_err("nothing was asked, and a stream does not end without a reason");
+    let ended = ended.expect_err("the stream must end with an error");
     assert_why(&ended, Code::Unavailable, "DRAINING");
     assert!(status.unwrap().success());
 }

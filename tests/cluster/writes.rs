@@ -145,13 +145,13 @@ async fn watches_miss_nothing(nodes: &[Node], vault: VaultRef) {
     }
     for stream in &mut streams {
         for height in 1..=tip + 10 {
-            let announced = stream.message().await.unwrap().expect("the stream lives on");
+            let announced = stream.message().await.unwrap().expect("the stream ended early");
             assert_eq!(announced.height, height);
         }
     }
 }
 
-/// A forwarded request is answered by the leader; other nodes refuse it and name the leader.
+/// A request marked as forwarded is served by the leader. Other nodes reject it and name the leader.
 async fn nothing_is_forwarded_twice(cluster: &Cluster, vault: VaultRef) {
     let mut led_by = BTreeSet::new();
     let mut hints = BTreeSet::new();
@@ -176,7 +176,7 @@ async fn nothing_is_forwarded_twice(cluster: &Cluster, vault: VaultRef) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_takes_writes_and_shows_them_at_once() {
+async fn writes_through_any_node_are_visible_on_all() {
     let cluster = Cluster::start(3).await;
     let vaults = cluster.vaults("writes", VAULTS).await;
     let nodes = cluster.nodes();
@@ -193,7 +193,7 @@ async fn every_node_takes_writes_and_shows_them_at_once() {
 
 /// The same request sent twice, even through another node, is one transaction.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retried_write_happens_once() {
+async fn write_retry_is_deduplicated() {
     let cluster = Cluster::start(3).await;
     let vault = cluster.vaults("retries", 1).await[0];
     let nodes = cluster.nodes();

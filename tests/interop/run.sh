@@ -19,9 +19,9 @@ fetch() { # MANIFEST
 for manifest in "$here/Cargo.toml" "$here/engine/Cargo.toml"; do
     if ! said="$(fetch "$manifest")"; then
         echo "$said" >&2
-        # A lockfile that does not fit is a mistake, and no network's fault.
+        # An outdated lockfile is an error, not a network failure.
         [[ $said != *"lock file"* ]] || exit 1
-        # The tests of the newer ones run a program of the older ones.
+        # The tests of the newer clients run a binary built with the older ones.
         exec "$root/xtask/skip.sh" "published clients" "failed to fetch their crates"
     fi
     cargo test --manifest-path "$manifest" --locked

@@ -1,7 +1,7 @@
-"""A client that has never seen this repository: it knows an address and what the node tells of itself.
+"""A generic gRPC client that uses no code from this repository, only an address and server reflection.
 
-Everything it sends is built from the descriptors that reflection answers. It ends with an error when something is not as
-a stranger may expect it. Run by tests/cluster/python_clients.rs; by hand: generic_client.py HOST:PORT
+It builds every request from the reflected descriptors, and exits with an error on any unexpected response.
+Run by tests/cluster/python_clients.rs, or manually: generic_client.py HOST:PORT
 """
 
 import sys
@@ -51,7 +51,7 @@ class Stranger:
 
 
 def expect(holds, what):
-    """Ends the program, also with -O, if something is not as it must be."""
+    """Exits if the condition does not hold. Unlike assert, this also works with -O."""
     if not holds:
         raise SystemExit(f"not as expected: {what}")
 

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Puts gRPC for Python below the target directory, for the clients of tests/python/ and examples/python/. It is not needed:
-# without a Python or the network it says so, and the tests that run those clients leave them out.
+# Installs gRPC for Python into the target directory, for the clients in tests/python/ and examples/python/. Optional:
+# without Python or a network it prints the reason, and the tests that run those clients are skipped.
 set -euo pipefail
 
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 root="$here/../.."
 directory="${CARGO_TARGET_DIR:-$root/target}/clients/python"
-# Long enough for a slow line, short enough to start without one.
+# Long enough for a slow network, short enough not to stall an offline run.
 patience=(timeout 180)
 
 say() {

@@ -1,5 +1,5 @@
-//! Checks the API page against the protocol and itself: every method has one row of errors and limits, and the page's
-//! tables explain everything that a row names. Checks names only; their meaning is for people.
+//! Checks the API page against the protocol: every method has one row of errors and limits, and every reason and limit
+//! that a row names is documented. Only names are checked.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub fn check(page: &TextFile, protocol: &FileDescriptorSet) -> Vec<Finding> {
     let mut reported = Vec::new();
     for row in rows(&page.text, METHODS) {
         let [methods, errors, row_limits] = row[..] else {
-            messages.push(format!("the row {row:?} has not three columns"));
+            messages.push(format!("the row {row:?} does not have three columns"));
             continue;
         };
         reported.extend(methods_of(methods));
@@ -49,11 +49,11 @@ pub fn check(page: &TextFile, protocol: &FileDescriptorSet) -> Vec<Finding> {
         }
     }
     let strangers = reported.iter().filter(|name| !methods.contains(*name));
-    messages.extend(strangers.map(|name| format!("{name} has a row and is no method")));
+    messages.extend(strangers.map(|name| format!("{name} has a row but is not a method")));
     messages.into_iter().map(|message| Finding::new(&page.path, message)).collect()
 }
 
-/// The names in back quotes in the first column of a table.
+/// The names in backticks in the first column of a table.
 fn first_column(text: &str, heading: &str) -> BTreeSet<String> {
     let rows = rows(text, heading);
     rows.iter().flat_map(|row| quoted(row[0])).map(str::to_owned).collect()
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn every_method_has_one_row_whose_names_are_explained() {
+    fn api_page_needs_one_row_per_method_with_documented_names() {
         let both = ["Keep", "Drop"];
         assert_eq!(findings(TEXT, &both), [""; 0]);
         let missing = findings(TEXT, &["Keep", "Drop", "Look"]);

@@ -1,7 +1,7 @@
-//! The reference of the public API, generated from the `.proto` files and their comments.
+//! Generates the reference of the public API from the `.proto` files and their comments.
 //!
-//! Owns the layout of the page, which is printed and never committed. Missing comments are findings.
-//! `docs/client/api.md` explains the API as a whole.
+//! The page is printed, not committed. A missing comment is a finding. `docs/client/api.md` explains the API as a
+//! whole.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -86,11 +86,11 @@ impl Page {
             "Every service, method, message, field and value of the package `ledger.v1`, by file.",
         );
         self.line(
-            "Errors, limits and how the methods belong together are in `docs/client/api.md`.",
+            "For errors, limits and how the methods work together, see `docs/client/api.md`.",
         );
         self.line("");
-        self.line("A field that is not sent has its type's default. Only `optional` fields and messages show whether they were sent.");
-        self.line("Of the fields \"of\" one name at most one is sent.");
+        self.line("An omitted field has its type's default value. Only `optional` fields and messages track presence.");
+        self.line("Fields marked \"of\" the same name form a `oneof`: at most one of them is set.");
         self.line("");
         self.line("| service | file | methods |");
         self.line("| --- | --- | --- |");
@@ -157,7 +157,7 @@ impl Section<'_> {
 
     fn service(&mut self, service: &ServiceDescriptorProto, path: &[i32]) {
         self.title(service.name(), path);
-        self.page.line("| method | request | answer | does |");
+        self.page.line("| method | request | response | description |");
         self.page.line("| --- | --- | --- | --- |");
         for (at, method) in numbered(&service.method) {
             let full = format!("{}.{}", service.name(), method.name());
@@ -233,7 +233,7 @@ fn comments_of(file: &FileDescriptorProto) -> BTreeMap<Vec<i32>, String> {
         .collect()
 }
 
-/// Escapes angle brackets outside of back quotes, which would be tags.
+/// Escapes angle brackets outside backticks, which Markdown would treat as HTML tags.
 fn without_tags(line: &str) -> String {
     let mut quoted = false;
     let mut text = String::with_capacity(line.len());
@@ -362,7 +362,7 @@ enum Kind {
     }
 
     #[test]
-    fn everything_is_reported_once_with_its_number_type_and_comment() {
+    fn reference_lists_each_element_once() {
         let (page, findings) = render(&compiled(PROTO));
         assert_eq!(findings, []);
         for line in [
@@ -382,7 +382,7 @@ enum Kind {
     }
 
     #[test]
-    fn what_lacks_a_comment_is_found() {
+    fn reference_reports_missing_comments() {
         let text = "syntax = \"proto3\"; package ledger.v1; message Kept { bool is = 1; }";
         let (_, findings) = render(&compiled(text));
         let messages: Vec<String> = findings.into_iter().map(|finding| finding.message).collect();

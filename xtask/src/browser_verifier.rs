@@ -1,7 +1,7 @@
-//! `cargo xtask verifier`: builds the verifier for browsers, which the server program contains as a file.
+//! `cargo xtask verifier`: builds the WebAssembly verifier that the server embeds for its web page.
 //!
-//! Owns the build and the place of the file. The file is stored, so that building the server needs no second target of
-//! the compiler; `client/tests/browser.rs` finds one that accepts or refuses other proofs than the code.
+//! The module is committed, so that building the server needs no second compiler target. `client/tests/browser.rs`
+//! detects a stale module whose results differ from the source's.
 
 use std::env;
 use std::fs;
@@ -11,7 +11,7 @@ use std::process::Command;
 use crate::Error;
 use crate::process_tests::status_of;
 
-/// The file in the server program.
+/// The committed module that the server embeds.
 pub const MODULE: &str = "src/http/page/verifier.wasm";
 const TARGET: &str = "wasm32-unknown-unknown";
 
@@ -38,7 +38,7 @@ fn build(root: &Path) -> Result<PathBuf, Error> {
     Ok(target.join(TARGET).join("browser/ledger_browser_verifier.wasm"))
 }
 
-/// Flags that keep the paths of this machine out of the module: a panic names its place in the source.
+/// Flags that keep this machine's paths out of the module. Panic messages would otherwise embed them.
 fn without_paths() -> Vec<String> {
     let home = env::var_os("HOME").map(|home| Path::new(&home).join(".cargo"));
     let home = env::var_os("CARGO_HOME").map(PathBuf::from).or(home).unwrap_or_default();
@@ -54,14 +54,14 @@ mod tests {
     use super::*;
     use crate::tidy::repository_root;
 
-    /// The number of the section with imports.
+    /// The ID of the import section.
     const IMPORTS: u8 = 2;
-    /// The number of the section with the functions' code.
+    /// The ID of the code section.
     const CODE: u8 = 10;
-    /// A page should open on a phone.
+    /// Size limit, so that the page loads quickly on a phone.
     const MODULE_BYTES_MAX: usize = 400 << 10;
 
-    /// The numbers of the module's sections, in order; `None` if it is no WebAssembly module.
+    /// The module's section IDs in order; `None` if it is not a WebAssembly module.
     fn sections(module: &[u8]) -> Option<Vec<u8>> {
         let mut rest = module.strip_prefix(b"\0asm\x01\0\0\0")?;
         let mut numbers = Vec::new();
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_module_stands_alone() {
+    fn committed_module_is_self_contained() {
         assert_stands_alone(&fs::read(repository_root().join(MODULE)).unwrap());
     }
 
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn an_import_is_found() {
+    fn section_parser_finds_imports() {
         let module = b"\0asm\x01\0\0\0\x02\x81\0\0\x0a\x01\0";
         assert_eq!(sections(module), Some(vec![IMPORTS, CODE]));
         assert_eq!(sections(&module[..10]), None);

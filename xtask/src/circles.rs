@@ -1,7 +1,7 @@
-//! Files that import each other in a circle. Those that stay are in a table of the design page, each with its reason.
+//! Detects import cycles between files. Accepted cycles are listed, with their reasons, in a table in `DESIGN.md`.
 //!
-//! Knows the imports and paths of one crate, outside tests. A module does not count as a user of the files below it, and a
-//! name that it exports again leads to the file that has it.
+//! The graph has the imports and paths within one crate, excluding tests. A module's use of its own submodules is not
+//! an edge, and a re-exported name resolves to the file that defines it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,16 +12,16 @@ use crate::{Finding, TextFile};
 pub const PAGE: &str = "DESIGN.md";
 /// A part of the sentence before the table.
 const TABLE: &str = "import each other in a circle";
-/// How often a name is followed from a module that exports it again to the next.
+/// Maximum length of a chain of re-exports that is followed.
 const EXPORTS_MAX: usize = 8;
 
-/// The names of a path, such as `crate`, `view` and `scan`. That of a module begins below the crate.
+/// The segments of a path, such as `crate`, `view` and `scan`. A module's path omits `crate`.
 type Names = Vec<String>;
 
 /// The modules of a crate.
 type Modules<'a> = BTreeMap<Names, Module<'a>>;
 
-/// A file outside its tests.
+/// A source file, excluding its tests.
 pub(crate) struct Module<'a> {
     file: &'a str,
     pub(crate) imports: Vec<Names>,
@@ -29,7 +29,7 @@ pub(crate) struct Module<'a> {
     pub(crate) paths: Vec<Names>,
 }
 
-/// Checks that the table has every circle, and nothing else.
+/// Checks that the table lists exactly the existing cycles.
 pub fn check(page: &TextFile, texts: &[TextFile]) -> Vec<Finding> {
     let mut crates: BTreeMap<&str, Modules<'_>> = BTreeMap::new();
     for file in texts {
@@ -44,7 +44,7 @@ pub fn check(page: &TextFile, texts: &[TextFile]) -> Vec<Finding> {
         if !rows.iter().any(|row| covers(row, circle)) {
             let others = circle[1..].join(", ");
             let message =
-                format!("imports in a circle with {others}; break it, or add it to {PAGE}");
+                format!("import cycle with {others}; break it, or add it to {PAGE}");
             findings.push(Finding::new(circle[0], message));
         }
     }
@@ -61,7 +61,7 @@ pub fn check(page: &TextFile, texts: &[TextFile]) -> Vec<Finding> {
     findings
 }
 
-/// True if each file of the circle is in the row, or below a directory in it.
+/// True if each file of the cycle is in the row, or under a directory in it.
 fn covers(row: &[&str], circle: &[&str]) -> bool {
     circle.iter().all(|file| row.iter().any(|path| file.starts_with(*path)))
 }
@@ -74,7 +74,7 @@ fn rows(page: &str) -> Vec<Vec<&str>> {
     cells.map(|cell| cell.split('`').skip(1).step_by(2).collect()).collect()
 }
 
-/// The directory of a file's crate, and the path of its module. `None` if it is none, or only for tests.
+/// The directory of a file's crate and its module path. `None` if the file is not a module, or is test-only.
 fn module_path(path: &str) -> Option<(&str, Names)> {
     let at = if path.starts_with("src/") { 0 } else { path.find("/src/")? + 1 };
     let (directory, file) = path.split_at(at);
@@ -91,7 +91,7 @@ fn module_path(path: &str) -> Option<(&str, Names)> {
 
 pub(crate) fn read(file: &TextFile) -> Module<'_> {
     let text = file.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    // Where something is visible is not where it comes from.
+    // A visibility such as `pub(in crate::x)` is not an import.
     let code = code_only(text).replace("(in crate::", "(in ");
     let (mut imports, mut paths) = (Vec::new(), Vec::new());
     let mut rest = code.as_str();
@@ -110,7 +110,7 @@ fn next_import(code: &str) -> Option<usize> {
     places.find(|at| !code[..*at].ends_with(is_identifier_char))
 }
 
-/// Adds the paths in code that start at the crate, at the module or above it.
+/// Adds the paths in `code` that start with `crate::`, `super::` or `self::`.
 fn add_paths(code: &str, paths: &mut Vec<Names>) {
     let is_part = |character: char| is_identifier_char(character) || character == ':';
     for root in ["crate::", "super::", "self::"] {
@@ -147,7 +147,7 @@ fn names(path: &str) -> impl Iterator<Item = String> + '_ {
     names.filter(|name| !name.is_empty()).map(str::to_owned)
 }
 
-/// The circles of a crate, each with its files in order.
+/// The import cycles of a crate, each as a sorted list of files.
 fn circles_of<'a>(modules: &Modules<'a>) -> Vec<Vec<&'a str>> {
     let used = modules.iter().map(|(path, module)| (module.file, used_files(modules, path)));
     let used: BTreeMap<&'a str, BTreeSet<&'a str>> = used.collect();
@@ -161,7 +161,7 @@ fn circles_of<'a>(modules: &Modules<'a>) -> Vec<Vec<&'a str>> {
     circles.into_iter().filter(|circle| circle.len() > 1).collect()
 }
 
-/// The files that a module uses, without itself and those below it.
+/// The files that a module uses, excluding itself and its submodules.
 fn used_files<'a>(modules: &Modules<'a>, path: &[String]) -> BTreeSet<&'a str> {
     let module = &modules[path];
     let used = module.imports.iter().chain(&module.paths);
@@ -170,7 +170,7 @@ fn used_files<'a>(modules: &Modules<'a>, path: &[String]) -> BTreeSet<&'a str> {
     used.filter_map(|found| modules.get(&found).map(|module| module.file)).collect()
 }
 
-/// The files that one uses, directly or through others.
+/// The files that `file` uses, directly or transitively.
 fn reached_files<'a>(
     used: &BTreeMap<&'a str, BTreeSet<&'a str>>,
     file: &'a str,
@@ -219,7 +219,7 @@ fn module_of(
 mod tests {
     use super::*;
 
-    /// What is found in these files of one crate, if the table has these rows.
+    /// The findings for these files of one crate, given these table rows.
     fn found(rows: &str, files: &[(&str, &str)]) -> Vec<String> {
         let file = |path: &str, text: &str| TextFile { path: path.into(), text: text.into() };
         let page = format!("Files that {TABLE}:\n\n{rows}\n## Next\n\n| `a/src/` | else |\n");
@@ -229,15 +229,14 @@ mod tests {
     }
 
     #[test]
-    fn a_circle_is_found_unless_the_table_has_it() {
+    fn cycle_is_reported_unless_listed() {
         let files = [
             ("lib.rs", "mod one;\nmod two;\npub use two::Two;"),
             ("one.rs", "use crate::Two;\npub struct One;"),
             ("two.rs", "pub struct Two;\nfn f() { super::three::f() }"),
             ("three/mod.rs", "use std::fmt;\nuse crate::{\n    one::{self, One},\n    x,\n};"),
         ];
-        let circle = "a/src/one.rs: imports in a circle with a/src/three/mod.rs, a/src/two.rs; \
-                      break it, or add it to DESIGN.md";
+        let circle = "a/src/one.rs: import cycle with a/src/three/mod.rs, a/src/two.rs; break it, or add it to DESIGN.md";
         assert_eq!(found("", &files), [circle]);
         assert_eq!(found("| `a/src/one.rs`, `a/src/t` | a reason |", &files), [""; 0]);
         assert_eq!(found("| `a/src/one.rs`, `a/src/two.rs` | a reason |", &files).len(), 2);
@@ -249,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_module_has_below_it_and_tests_make_no_circle() {
+    fn cycle_check_ignores_submodules_and_tests() {
         let files = [
             ("one.rs", "mod below;\npub(in crate::two) use below::f;\nuse crate::two;"),
             ("one/below.rs", "use super::One;\n// use crate::two;"),

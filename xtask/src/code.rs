@@ -1,5 +1,5 @@
-//! A view of Rust source in which comments and literals are blanked, so that the checks look at
-//! code only. Knows tokens, not grammar; must keep every line break where it was.
+//! A minimal Rust lexer that blanks comments and literals, so that checks see only code. Line breaks are preserved, so
+//! line numbers stay valid.
 
 /// Replaces comments, strings and character literals by spaces; line breaks stay.
 pub fn code_only(text: &str) -> String {
@@ -28,7 +28,7 @@ pub fn has_word(code: &str, word: &str) -> bool {
     places(code, word).next().is_some()
 }
 
-/// Where `word` stands in `text` as a whole word.
+/// The byte offsets at which `word` occurs in `text` as a whole word.
 pub fn places<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
     text.match_indices(word).map(|(at, _)| at).filter(move |at| {
         !text[..*at].ends_with(is_identifier_char)

@@ -1,6 +1,5 @@
-//! Checks deployment manifests against the binary that they start: environment, flags, ports, probes, volumes, and the
-//! names that operators type; also the network policies and the image. Works on parsed YAML; knows the node only by its
-//! settings.
+//! Checks the deployment manifests against the server's settings: environment, flags, ports, probes, volumes, and the
+//! names that operators use. Submodules check the network policies and the image.
 
 pub mod image;
 mod network;
@@ -24,7 +23,7 @@ const PROBE_PATHS: &[&str] = &["/livez", "/readyz"];
 const COMMANDS: &[&str] = &["serve"];
 /// Listeners: the setting with the address, and the name of the port.
 const LISTENERS: &[(&str, &str)] = &[("LEDGER_LISTEN_ADDR", "grpc"), ("LEDGER_HTTP_ADDR", "http")];
-/// Seconds that a node may take to end once no shard needs it: it moves its leaders away and closes its store.
+/// Seconds that a node may take to exit once no shard needs it, to transfer leadership and close its store.
 const STOP_TIME_S: u64 = 120;
 /// The label that every selector uses.
 const NAME_LABEL: &str = "app.kubernetes.io/name";
@@ -87,7 +86,7 @@ fn stateful_set_messages(set: &Value) -> Vec<String> {
     };
     expect(&["metadata", "name"], NAME, "operators type it");
     expect(&["spec", "serviceName"], NAME, "pods are addressed through the headless service");
-    expect(&["spec", "podManagementPolicy"], "Parallel", "bootstrap needs all founders at once");
+    expect(&["spec", "podManagementPolicy"], "Parallel", "bootstrap needs all initial members at once");
     let label = ["spec", "template", "metadata", "labels", NAME_LABEL];
     expect(&label, NAME, "selectors use it");
     expect(&["spec", "selector", "matchLabels", NAME_LABEL], NAME, "it selects the pods");
@@ -105,7 +104,7 @@ fn container_messages(set: &Value, settings: &[Setting]) -> Vec<String> {
         let name = text(entry, &["name"]);
         let from_pod = !entry["valueFrom"]["fieldRef"].is_null();
         if !from_pod && !settings.iter().any(|setting| setting.env == name) {
-            messages.push(format!("{name} is no setting of the node"));
+            messages.push(format!("{name} is not a setting of the node"));
         }
     }
     messages.extend(list(container, "args").iter().enumerate().filter_map(
@@ -117,7 +116,7 @@ fn container_messages(set: &Value, settings: &[Setting]) -> Vec<String> {
                 Some(flag) => settings.iter().any(|setting| setting.flag == flag),
                 None => position == 0 && COMMANDS.contains(&argument.as_str()),
             };
-            (!known).then(|| format!("the node knows no argument {argument:?}"))
+            (!known).then(|| format!("unknown argument {argument:?}"))
         },
     ));
     for (env, port) in LISTENERS {
@@ -143,18 +142,18 @@ fn container_messages(set: &Value, settings: &[Setting]) -> Vec<String> {
     messages
 }
 
-/// Kubernetes must not kill a node that still waits for its shards, and must not wait that long for one that hangs.
+/// Kubernetes must not kill a node that is still waiting for its shards, but must not wait that long for a hung one.
 fn stop_messages(set: &Value, settings: &[Setting]) -> Vec<String> {
     let period = "terminationGracePeriodSeconds";
     let container = container(set);
     let wait_s: u64 = effective(container, settings, "LEDGER_STOP_WAIT_S").parse().unwrap_or(0);
     let mut messages = Vec::new();
     if text(set, &["spec", "template", "spec", period]).parse::<u64>() != Ok(wait_s + STOP_TIME_S) {
-        messages.push(format!("{period} is not LEDGER_STOP_WAIT_S and {STOP_TIME_S} s more"));
+        messages.push(format!("{period} must be LEDGER_STOP_WAIT_S plus {STOP_TIME_S} s"));
     }
     for probe in ["startupProbe", "livenessProbe"] {
         if text(container, &[probe, period]).parse::<u64>() != Ok(STOP_TIME_S) {
-            messages.push(format!("{probe} leaves a node that hangs more than {STOP_TIME_S} s"));
+            messages.push(format!("{probe} must have a grace period of {STOP_TIME_S} s"));
         }
     }
     messages
@@ -167,7 +166,7 @@ fn probe_messages(container: &Value) -> Vec<String> {
         let path = text(container, &[probe, "httpGet", "path"]);
         let port = text(container, &[probe, "httpGet", "port"]);
         if !PROBE_PATHS.contains(&path.as_str()) {
-            messages.push(format!("{probe} asks for {path:?}, which the node does not serve"));
+            messages.push(format!("{probe} requests {path:?}, which the node does not serve"));
         }
         if !ports.contains(&port) {
             messages.push(format!("{probe} uses port {port:?}, which is not declared"));
@@ -185,7 +184,7 @@ fn service_messages(service: &Value, ports: &[String]) -> Vec<String> {
     for port in list(&service["spec"], "ports") {
         let target = text(port, &["targetPort"]);
         if !ports.contains(&target) {
-            messages.push(format!("{name} leads to port {target:?}, which is not declared"));
+            messages.push(format!("{name} targets port {target:?}, which is not declared"));
         }
     }
     if name == NAME {
@@ -193,7 +192,7 @@ fn service_messages(service: &Value, ports: &[String]) -> Vec<String> {
             messages.push(format!("{name} must be headless"));
         }
         if text(service, &["spec", "publishNotReadyAddresses"]) != "true" {
-            messages.push(format!("{name} must publish founders that are not ready yet"));
+            messages.push(format!("{name} must publish pods that are not ready yet"));
         }
     }
     messages
@@ -273,27 +272,27 @@ mod tests {
     }
 
     #[test]
-    fn the_shipped_manifests_pass() {
+    fn shipped_manifests_pass() {
         assert_eq!(after("", ""), "");
     }
 
     #[test]
-    fn each_broken_manifest_is_found() {
+    fn broken_manifests_are_reported() {
         for (from, to, message) in [
             ("- name: ledger\n", "- name: node\n", "the container is \"node\""),
-            ("name: BOOTSTRAP_EXPECT", "name: BOOTSTRAP_EXPECTED", "is no setting of the node"),
-            ("args: [\"serve\"]", "args: [\"run\"]", "knows no argument \"run\""),
-            ("args: [\"serve\"]", "args: [\"serve\", \"--fast=1\"]", "knows no argument"),
+            ("name: BOOTSTRAP_EXPECT", "name: BOOTSTRAP_EXPECTED", "is not a setting of the node"),
+            ("args: [\"serve\"]", "args: [\"run\"]", "unknown argument \"run\""),
+            ("args: [\"serve\"]", "args: [\"serve\", \"--fast=1\"]", "unknown argument"),
             ("containerPort: 50051", "containerPort: 50052", "port grpc is \"50052\""),
             ("value: 0.0.0.0:9090", "value: 0.0.0.0:9191", "port http is \"9090\""),
             ("mountPath: /data", "mountPath: /var", "no volume is mounted"),
             ("replicas: 3", "replicas: 5", "5 replicas, but BOOTSTRAP_EXPECT is 3"),
             ("path: /readyz", "path: /ready", "which the node does not serve"),
             ("port: http", "port: web", "which is not declared"),
-            ("Seconds: 3720", "Seconds: 3600", "is not LEDGER_STOP_WAIT_S and 120 s more"),
-            ("GracePeriodSeconds: 120", "GracePeriodSeconds: 3720", "livenessProbe leaves a node"),
-            ("targetPort: grpc", "targetPort: rpc", "leads to port \"rpc\""),
-            ("podManagementPolicy: Parallel", "podManagementPolicy: OrderedReady", "founders"),
+            ("Seconds: 3720", "Seconds: 3600", "must be LEDGER_STOP_WAIT_S plus 120 s"),
+            ("GracePeriodSeconds: 120", "GracePeriodSeconds: 3720", "livenessProbe must have a"),
+            ("targetPort: grpc", "targetPort: rpc", "targets port \"rpc\""),
+            ("podManagementPolicy: Parallel", "podManagementPolicy: OrderedReady", "members"),
             ("publishNotReadyAddresses: true", "publishNotReadyAddresses: false", "not ready yet"),
             ("clusterIP: None", "clusterIP: \"\"", "must be headless"),
             ("serviceName: inferadb-ledger", "serviceName: ledger", "headless service"),
@@ -302,7 +301,7 @@ mod tests {
             ("kind: StatefulSet", "kind: Deployment", "no StatefulSet"),
             ("kind: CiliumNetworkPolicy", "kind: Other", "no CiliumNetworkPolicy"),
             ("kind: NetworkPolicy", "kind: Other", "no NetworkPolicy"),
-            ("port: \"9090\"", "port: \"9091\"", "keeps prometheus from port 9090"),
+            ("port: \"9090\"", "port: \"9091\"", "blocks prometheus from port 9090"),
             ("metadata:", "metadata: [", "m.yaml:"),
         ] {
             let findings = after(from, to);

@@ -1,4 +1,4 @@
-//! Checks that what documents refer to exists: paths in back quotes, relative links, and the index of decisions.
+//! Checks references in the documentation: paths in backticks, relative links, test names, and the index of decisions.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ pub fn check_paths(document: &TextFile, files: &BTreeSet<String>) -> Vec<Finding
     findings
 }
 
-/// Words in a name from which on it is taken for that of a test.
+/// A snake-case name with at least this many words is treated as a test name.
 const TEST_NAME_WORDS: usize = 5;
 
 /// Checks that the tests that documents name exist in the code.
@@ -88,7 +88,7 @@ fn exists(target: Option<&str>, files: &BTreeSet<String>) -> bool {
     target.is_empty() || files.contains(target) || files.iter().any(|f| f.starts_with(&inside))
 }
 
-/// Targets of inline links that are neither addresses nor anchors.
+/// Targets of inline links, excluding URLs and anchors.
 fn links(line: &str) -> impl Iterator<Item = &str> {
     let targets = line.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     targets
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_exists_passes() {
+    fn existing_paths_pass() {
         let text =
             "`src/main.rs`, `shard/src/`, [root](../README.md#top), [us](https://a.b), `a/b`";
         assert_eq!(paths(text), [""; 0]);
@@ -136,25 +136,25 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_path_is_found() {
+    fn missing_path_is_reported() {
         assert_eq!(paths("fine\n`src/gone.rs`"), ["docs/a.md:2: src/gone.rs does not exist"]);
     }
 
     #[test]
-    fn a_dead_link_is_found() {
+    fn dead_link_is_reported() {
         assert_eq!(paths("[b](b.md)"), ["docs/a.md:1: docs/b.md does not exist"]);
         assert_eq!(paths("[out](../../up.md)").len(), 1);
     }
 
     #[test]
-    fn a_decision_that_is_not_linked_is_found() {
+    fn unlinked_decision_is_reported() {
         let index = |text: &str| TextFile { path: DECISIONS_INDEX.into(), text: text.into() };
         assert_eq!(check_decisions(&index("[b](0001-b.md)"), &files()), []);
         assert_eq!(check_decisions(&index("nothing"), &files()).len(), 1);
     }
 
     #[test]
-    fn documents_name_tests_that_there_are() {
+    fn unknown_test_name_is_reported() {
         let file = |path: &str, text: &str| TextFile { path: path.into(), text: text.into() };
         let page = file("docs/a.md", "`a_disk_that_is_full`\n`a_disk_that_is_gone`, `max_bytes`");
         let code = file("src/a.rs", "#[test]\nfn a_disk_that_is_full() {}\n");

@@ -1,12 +1,12 @@
-//! Which part of the node may use which: the directories of `src/` lie in layers, and imports point down.
-//! Knows paths that start with `crate::`, outside tests.
+//! Enforces the layering of `src/`: a module may import only from lower layers. Checks paths that start with `crate::`,
+//! excluding tests.
 
 use std::collections::BTreeSet;
 
 use crate::circles::{self, Module};
 use crate::{Finding, TextFile};
 
-/// The parts of the node from the lowest to the highest. Each may use only those before it, and itself.
+/// The node's layers from lowest to highest. Each may use only itself and those before it.
 pub const LAYERS: &[&str] = &[
     "test_hooks",
     "config",
@@ -39,11 +39,11 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
     });
     let used: BTreeSet<&str> = used.collect();
     let above = LAYERS[layer + 1..].iter().filter(|part| used.contains(**part));
-    let message = |part| format!("{} lies below {part} and may not use it", LAYERS[layer]);
+    let message = |part| format!("layer {} may not use the higher layer {part}", LAYERS[layer]);
     above.map(|part| Finding::new(&file.path, message(part))).collect()
 }
 
-/// The layer of a file; `None` if it is not one of the node's, or only for tests.
+/// The layer of a file; `None` if it is outside the node's crate or is test-only.
 fn layer_of(path: &str) -> Option<usize> {
     let path = path.strip_prefix("src/")?;
     if path.contains("/tests") || path.contains("/test_") {
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn an_import_that_points_down_passes() {
+    fn import_from_lower_layer_passes() {
         let text = "use crate::config::Config;\nuse crate::cluster::{self, x};\nuse crate::Any;";
         assert_eq!(messages("src/api/server.rs", text), "");
         assert_eq!(messages("src/error.rs", "use crate::error::details;"), "");
@@ -71,8 +71,8 @@ mod tests {
     }
 
     #[test]
-    fn an_import_that_points_up_is_found() {
-        let expected = "cluster lies below api and may not use it\n";
+    fn import_from_higher_layer_is_reported() {
+        let expected = "layer cluster may not use the higher layer api\n";
         for text in [
             "use crate::api::Api;",
             "fn f() { crate::api::f(); }",
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn tests_and_comments_may_name_everything() {
+    fn imports_in_tests_and_comments_are_ignored() {
         let text = "//! See crate::api.\n#[cfg(test)]\nmod tests {\n    use crate::api::Api;\n}\n";
         assert_eq!(messages("src/cluster/directory.rs", text), "");
         assert_eq!(messages("src/cluster/tests.rs", "use crate::api::Api;"), "");

@@ -60,24 +60,24 @@ pub struct TextFile {
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum Error {
     /// A file or directory could not be read.
-    #[error("cannot read {path}: {source}")]
+    #[error("failed to read {path}: {source}")]
     Read { path: PathBuf, source: std::io::Error },
     /// A file could not be written.
-    #[error("cannot write {path}: {source}")]
+    #[error("failed to write {path}: {source}")]
     Write { path: PathBuf, source: std::io::Error },
     /// A program could not be started.
-    #[error("cannot start {program}: {source}")]
+    #[error("failed to start {program}: {source}")]
     Start { program: String, source: std::io::Error },
     /// The arguments are invalid.
     #[error("{0}")]
     Usage(&'static str),
-    /// Something does not compile; cargo has printed what.
+    /// The build failed; cargo has printed the errors.
     #[error("the build failed")]
     Build,
-    /// No test would run.
-    #[error("no test that would run is called {wanted:?}; there are:\n  {}", .names.join("\n  "))]
+    /// No test matches the requested name.
+    #[error("no test matches {wanted:?}; available tests:\n  {}", .names.join("\n  "))]
     NoTest {
-        /// What was asked for.
+        /// The requested name.
         wanted: String,
         /// The names to choose from.
         names: Vec<String>,

@@ -1,7 +1,7 @@
-//! What the lockfile may pin: no version with a published advisory, no unmaintained package that we chose to avoid, and
-//! nothing from outside a registry.
+//! Checks the lockfiles: no version with a known advisory, no package on our list of unmaintained ones, and no source
+//! other than a registry.
 //!
-//! The advisory database cannot be fetched everywhere the tests run; `deny.toml` is for where it can.
+//! This works offline. Where the advisory database is reachable, `deny.toml` configures the full check.
 
 use cargo_metadata::semver::Version;
 
@@ -74,27 +74,27 @@ mod tests {
     }
 
     #[test]
-    fn versions_at_the_floor_pass() {
+    fn versions_at_floor_pass() {
         for (name, floor) in FLOORS {
             assert_eq!(messages(&package(name, floor, "registry+x")), [""; 0], "{name}");
         }
     }
 
     #[test]
-    fn versions_below_the_floor_are_found() {
+    fn versions_below_floor_are_reported() {
         for (name, version) in [("h2", "0.4.15"), ("tokio", "1.9.0"), ("bytes", "0.5.6")] {
             assert!(messages(&package(name, version, "registry+x"))[0].contains("advisory"));
         }
     }
 
     #[test]
-    fn refused_packages_and_sources_are_found() {
+    fn forbidden_packages_and_sources_are_reported() {
         assert!(messages(&package("bincode", "1.3.3", "registry+x"))[0].contains("unmaintained"));
         assert!(messages(&package("raft", "0.7.0", "git+x"))[0].contains("registry"));
     }
 
     #[test]
-    fn an_empty_lockfile_is_found() {
+    fn empty_lockfile_is_reported() {
         assert_eq!(messages("version = 4\n"), ["pins no packages"]);
     }
 }

@@ -1,7 +1,7 @@
-//! `cargo xtask chaos`, `hand-over`, `hostile` and `drill`: real servers under faults, attacks and planned work.
+//! `cargo xtask chaos`, `hand-over`, `hostile` and `drill`: soak tests and drills against real servers.
 //!
-//! Owns the command lines and the variables passed to the test programs. `tests/chaos/` and `tests/cluster/` define the
-//! faults, the steps and the checks.
+//! Parses the command lines and passes the values to the test binary as environment variables. The faults, steps and
+//! checks are in `tests/chaos/` and `tests/cluster/`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,12 +14,12 @@ use crate::{Error, TextFile};
 pub const MIXES_PATH: &str = "tests/chaos/mixes.rs";
 /// Usage text of the drills.
 pub const DRILL_USAGE: &str = "usage: cargo xtask drill [NAME]";
-/// Where the steps of the drills are.
+/// The test module that contains the drills.
 const DRILLS: &str = "cluster::drill::";
 
 const MINUTES: Values = Values::To(24 * 60);
 const SEED: Choice = Choice::new("--seed", "LEDGER_CHAOS_SEED", Values::Seed);
-/// All tests that run for as long as wanted.
+/// All soak tests.
 pub const RUNS: &[LongRun] = &[
     LongRun {
         name: "chaos",
@@ -45,7 +45,7 @@ pub const RUNS: &[LongRun] = &[
     },
 ];
 
-/// A test that runs for as long as wanted.
+/// A soak test, whose length is chosen on the command line.
 #[derive(Debug)]
 pub struct LongRun {
     /// Name of its command.
@@ -61,7 +61,7 @@ pub struct LongRun {
 #[derive(Debug)]
 struct Choice {
     name: &'static str,
-    /// The variable that tells the test its value.
+    /// The environment variable that passes the value to the test.
     variable: &'static str,
     values: Values,
 }
@@ -74,16 +74,16 @@ impl Choice {
 
 #[derive(Debug)]
 enum Values {
-    /// Needed: a number from 1 to this one.
+    /// Required: a number from 1 to this maximum.
     To(u64),
-    /// Needed: the name of a mix of faults.
+    /// Required: the name of a fault mix.
     Mix,
-    /// Any number; the test chooses one if there is none.
+    /// Optional: any number. The test picks a random one by default.
     Seed,
 }
 
 impl Values {
-    /// Whether this is one of them, and what they are.
+    /// Whether `value` is valid, and a description of the valid values.
     fn check(&self, value: &str, mixes: &[String]) -> (bool, String) {
         let number = value.parse::<u64>().ok();
         match self {
@@ -94,7 +94,7 @@ impl Values {
             Values::Mix => {
                 (mixes.iter().any(|mix| mix == value), format!("one of {}", mixes.join(", ")))
             }
-            Values::Seed => (number.is_some(), "a number below 2 to the power of 64".to_owned()),
+            Values::Seed => (number.is_some(), "an unsigned 64-bit integer".to_owned()),
         }
     }
 }
@@ -137,7 +137,7 @@ impl LongRun {
         Ok(variables)
     }
 
-    /// Builds what is needed and runs the test; its output goes to our own streams.
+    /// Builds and runs the test, which inherits stdout and stderr.
     pub fn run(
         &self,
         root: &Path,
@@ -154,8 +154,8 @@ impl LongRun {
     }
 }
 
-/// Builds what is needed and runs the drills whose name contains the argument, one after the other; their output goes to
-/// our own streams. Errors: there is no such drill, or there are more arguments.
+/// Builds and runs, in sequence, the drills whose names contain the argument. They inherit stdout and stderr. Fails if
+/// no drill matches or there is more than one argument.
 pub fn drill(root: &Path, arguments: &[String]) -> Result<ExitStatus, Error> {
     let name = match arguments {
         [] => "",
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn good_arguments_are_taken_in_any_order() {
+    fn arguments_are_accepted_in_any_order() {
         for (line, values) in [
             ("chaos --mix all --minutes 3", vec![Some("3"), Some("all"), None]),
             (
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_arguments_are_named() {
+    fn invalid_arguments_are_named_in_errors() {
         for (line, words) in [
             ("chaos", "--minutes is missing"),
             ("chaos --minutes 3", "--mix is missing, one of kill, all"),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn names_come_from_the_table_only() {
+    fn mix_names_come_from_the_table_only() {
         let text = "Mix { name: \"other\" }\nconst MIXES: &[Mix] = &[\n    Mix { name: \"kill\", a },\n    \
                     Mix {\n        name: \"all\",\n    },\n];\nfn name() { name: \"no\" }\n";
         let file = TextFile { path: MIXES_PATH.into(), text: text.into() };

@@ -3,7 +3,7 @@
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a command line program answers on its standard streams"
+    reason = "a CLI writes to stdout and stderr"
 )]
 
 use std::io::Write as _;
@@ -21,7 +21,7 @@ fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             eprintln!("{command}: {error}");
-            // Not 1, which says that something was found.
+            // Exit code 1 is reserved for findings.
             ExitCode::from(2)
         }
     }
@@ -67,7 +67,7 @@ fn simulate(arguments: &[String]) -> Result<ExitCode, Error> {
 fn check(root: &Path) -> Result<ExitCode, Error> {
     let findings = tidy::run(root)?;
     if findings.is_empty() {
-        println!("tidy: nothing to complain about");
+        println!("tidy: no findings");
         return Ok(ExitCode::SUCCESS);
     }
     for finding in &findings {

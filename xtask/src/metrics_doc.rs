@@ -1,5 +1,4 @@
-//! Checks the operators' page against the node's metrics: it names every metric in the source and no other. Their
-//! meaning is for people.
+//! Checks that the operators' page documents exactly the metrics in the node's source. Only names are checked.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +20,7 @@ pub fn check(page: &TextFile, texts: &[TextFile]) -> Vec<Finding> {
     let named: BTreeSet<&str> = sources.flat_map(|file| strings(&file.text)).collect();
     let documented: BTreeSet<&str> = page.text.lines().flat_map(quoted).collect();
     let missing = named.difference(&documented).map(|name| format!("lacks the metric {name}"));
-    let unknown = documented.difference(&named).map(|name| format!("{name} is no metric"));
+    let unknown = documented.difference(&named).map(|name| format!("unknown metric {name}"));
     missing.chain(unknown).map(|message| Finding::new(&page.path, message)).collect()
 }
 
@@ -35,7 +34,7 @@ fn strings(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The metrics in back quotes on a line of the page, alone or in an expression.
+/// The metrics in backticks on a line of the page, alone or in an expression.
 fn quoted(line: &str) -> impl Iterator<Item = &str> {
     let code = line.split('`').skip(1).step_by(2);
     let names =
@@ -63,16 +62,16 @@ mod tests {
     }
 
     #[test]
-    fn a_page_with_every_metric_passes() {
+    fn page_with_every_metric_passes() {
         let page =
             "| `ledger_ready` | yes |\n`rate(ledger_time_seconds_bucket[5m])` of `ledger-cli`\n";
         assert_eq!(messages(page), [""; 0]);
     }
 
     #[test]
-    fn a_missing_and_an_unknown_metric_are_found() {
+    fn missing_and_unknown_metrics_are_reported() {
         assert_eq!(messages("`ledger_ready`"), ["lacks the metric ledger_time_seconds"]);
         let page = "`ledger_ready`, `ledger_time_seconds`, `ledger_gone`";
-        assert_eq!(messages(page), ["ledger_gone is no metric"]);
+        assert_eq!(messages(page), ["unknown metric ledger_gone"]);
     }
 }

@@ -15,8 +15,8 @@ pub(crate) fn long_test(root: &Path, test: &str) -> Result<Command, Error> {
     Ok(command)
 }
 
-/// Where tests keep their files: in memory if there is room, unless `TMPDIR` says otherwise. `None` if the script that
-/// knows it fails.
+/// The directory for temporary test files: a tmpfs if it has enough free space, unless `TMPDIR` is set. `None` if the
+/// script that chooses it fails.
 fn test_directory(root: &Path) -> Option<String> {
     let output = Command::new(root.join("xtask/test-directory.sh")).output().ok()?;
     let directory = String::from_utf8(output.stdout).ok()?.trim().to_owned();
@@ -50,7 +50,7 @@ fn named<'a>(all: &'a [String], module: &str, name: &str) -> Result<Vec<&'a str>
     Ok(chosen)
 }
 
-/// The names in the list that a test program prints.
+/// Parses the names from the output of a test binary's `--list`.
 fn test_names(list: &str) -> Vec<String> {
     list.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect()
 }
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_matches_no_test_is_an_error_with_all_names() {
+    fn unmatched_test_name_lists_available_tests() {
         let list = "cluster::drill::a_disk_is_lost: test\ncluster::drill::disks_fill_up: test\n\n\
                     2 tests, 0 benchmarks\n";
         let (all, module) = (test_names(list), "cluster::drill::");
@@ -83,19 +83,19 @@ mod tests {
         let chosen = |name| named(&all, module, name);
         assert_eq!(chosen("").unwrap(), all);
         assert_eq!(chosen("lost").unwrap(), ["cluster::drill::a_disk_is_lost"]);
-        // The name of the module is in all of them.
+        // The module's name is part of every test name, and must not match.
         for wrong in ["a_disk_is_losst", "drill", "cluster::drill::disks_fill_up"] {
             let refusal = chosen(wrong).unwrap_err().to_string();
             let expected = format!(
-                "no test that would run is called {wrong:?}; there are:\n  a_disk_is_lost\n  disks_fill_up"
+                "no test matches {wrong:?}; available tests:\n  a_disk_is_lost\n  disks_fill_up"
             );
             assert_eq!(refusal, expected);
         }
-        assert!(named(&[], module, "").is_err(), "nothing to run is no success");
+        assert!(named(&[], module, "").is_err(), "an empty selection is an error");
     }
 
     #[test]
-    fn long_tests_keep_their_files_in_a_directory_that_is_there() {
+    fn test_directory_exists() {
         let directory = test_directory(&crate::tidy::repository_root()).unwrap();
         assert!(Path::new(&directory).is_dir(), "{directory}");
         assert_eq!(test_directory(Path::new("/nowhere")), None);

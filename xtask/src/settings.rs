@@ -1,5 +1,5 @@
-//! The node's settings as the operators' page has them, for other checks. A unit test of the node (`src/config/tests.rs`)
-//! keeps the page equal to the source. Never a second copy of the list.
+//! Parses the node's settings from the operators' page, for use by other checks. A unit test of the node
+//! (`src/config/tests.rs`) keeps that page in sync with the source, so no second list is needed.
 
 use crate::Error;
 
@@ -17,8 +17,8 @@ pub struct Setting {
     pub default: String,
 }
 
-/// Reads the table of the page: rows of variable, flag, default and meaning. Names and written defaults are in back
-/// quotes, derived defaults are words. Errors: there is no such table.
+/// Parses the page's table, with columns for variable, flag, default and meaning. Names and literal defaults are in
+/// backticks; derived defaults are prose. Fails if there is no such table.
 pub fn from_page(text: &str) -> Result<Vec<Setting>, Error> {
     let table = text.split("<!-- settings:").nth(1).unwrap_or_default();
     let settings: Vec<Setting> = table.lines().filter_map(setting).collect();
@@ -36,7 +36,7 @@ fn setting(row: &str) -> Option<Setting> {
     Some(Setting { env: env.to_owned(), flag: flag.to_owned(), default: default.to_owned() })
 }
 
-/// The text of a cell that is one piece of code.
+/// The content of a cell that is a single code span.
 fn quoted(cell: &str) -> Option<&str> {
     cell.strip_prefix('`')?.strip_suffix('`').filter(|text| !text.contains('`'))
 }
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_has_written_and_derived_defaults() {
+    fn settings_table_has_literal_and_derived_defaults() {
         let text = "| `NO` | `--no` | `1` | Before |\n<!-- settings:begin -->\n\
             | variable | flag | default | meaning |\n| --- | --- | --- | --- |\n\
             | `LEDGER_SHARDS` | `--shards` | `8` | How many |\n\
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_without_a_table_is_an_error() {
+    fn settings_page_without_table_is_an_error() {
         assert!(from_page("# Page").is_err());
         assert!(from_page("<!-- settings:begin -->\n<!-- settings:end -->").is_err());
     }

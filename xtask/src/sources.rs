@@ -1,5 +1,4 @@
-//! Conventions that every source file keeps: a header, a maximum size, a meaningful name, and no forbidden words.
-//! Checks one file at a time.
+//! Per-file source conventions: a module header, a maximum length, a meaningful file name, and no forbidden constructs.
 
 use crate::code::{code_only, has_word, lines_without_tests, names_crate};
 use crate::{Finding, TextFile};
@@ -7,7 +6,7 @@ use crate::{Finding, TextFile};
 /// Maximum number of lines in a file, without tests.
 pub const FILE_LINES_MAX: usize = 600;
 
-/// Names that say nothing about what a file owns.
+/// File names that do not describe their contents.
 const REFUSED_NAMES: &[&str] =
     &["util", "utils", "helper", "helpers", "common", "manager", "misc", "shared"];
 /// Constructors of unbounded queues.
@@ -18,9 +17,9 @@ const BOUNDED_BY_BYTES: &[(&str, &str)] = &[
     ("shard/src/driver/start.rs", "events hold permits of the byte gauges in ingress.rs"),
     ("shard/src/ingress.rs", "a test's channel under the same gauges"),
 ];
-/// Macros that write a log line or name its context.
+/// Macros that emit a log event or create a span.
 const LOG_MACROS: &[&str] = &["trace!(", "debug!(", "info!(", "warn!(", "error!(", "span!("];
-/// What every JSON log line has. A field of the same name would be there twice.
+/// Keys that every JSON log line has. A field with the same name would be a duplicate.
 const LOG_LINE_KEYS: &[&str] = &["timestamp", "level", "message", "target", "span", "spans"];
 /// Marks of unfinished work, split so that this file does not contain them.
 const UNFINISHED_MARKS: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
@@ -40,11 +39,11 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
     }
     let mut report = |message: String| findings.push(Finding::new(&file.path, message));
     if !file.text.starts_with("//!") {
-        report("must start with //! saying what the module owns".into());
+        report("must start with //! and a description of the module".into());
     }
     let stem = file.path.rsplit('/').next().unwrap_or("").trim_end_matches(".rs");
     if REFUSED_NAMES.contains(&stem) {
-        report(format!("`{stem}` says nothing; name the file after what it owns"));
+        report(format!("`{stem}` is too generic; name the file after its concept"));
     }
     if let Some(message) = length_message(file) {
         report(message);
@@ -52,7 +51,7 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
     let code = code_only(&file.text);
     let by_bytes = BOUNDED_BY_BYTES.iter().any(|(path, _)| *path == file.path);
     for queue in UNBOUNDED_QUEUES.iter().filter(|queue| !by_bytes && code.contains(**queue)) {
-        report(format!("`{queue}` makes a queue without a bound"));
+        report(format!("`{queue}` creates an unbounded queue"));
     }
     for key in LOG_LINE_KEYS.iter().filter(|key| logs_field(&code, key)) {
         report(format!("every log line has `{key}` already; give the field another name"));
@@ -96,7 +95,7 @@ fn unfinished_marks(file: &TextFile) -> Vec<Finding> {
         .filter(|(_, line)| UNFINISHED_MARKS.iter().any(|mark| has_word(line, mark)))
         .map(|(number, _)| {
             let place = format!("{}:{}", file.path, number + 1);
-            Finding::new(place, "unfinished work does not enter the repository")
+            Finding::new(place, "unfinished-work marker; finish the work or file an issue")
         })
         .collect()
 }
@@ -124,22 +123,22 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_file_passes() {
+    fn plain_file_passes() {
         assert_eq!(messages("types/src/key.rs", "//! Keys.\npub fn f() {}\n"), "");
     }
 
     #[test]
-    fn a_missing_header_is_found() {
+    fn missing_header_is_reported() {
         assert!(messages("types/src/key.rs", "pub fn f() {}\n").contains("must start with //!"));
     }
 
     #[test]
-    fn an_empty_name_is_found() {
-        assert!(messages("src/utils.rs", "//! Odds and ends.\n").contains("says nothing"));
+    fn generic_file_name_is_reported() {
+        assert!(messages("src/utils.rs", "//! Odds and ends.\n").contains("too generic"));
     }
 
     #[test]
-    fn a_long_file_is_found_and_tests_do_not_count() {
+    fn long_file_is_reported_excluding_tests() {
         let body = "fn f() {}\n".repeat(FILE_LINES_MAX);
         let long = format!("//! Long.\n{body}");
         assert!(messages("src/edge.rs", &long).contains("601 lines without tests"));
@@ -149,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unbounded_queue_is_found_in_code_and_not_in_comments() {
+    fn unbounded_queue_is_reported_in_code_only() {
         let code = "//! Queue.\nfn f() { let (s, r) = unbounded_channel(); }\n";
-        assert!(messages("src/queue.rs", code).contains("without a bound"));
+        assert!(messages("src/queue.rs", code).contains("unbounded queue"));
         assert_eq!(messages("src/queue.rs", "//! Queue.\n// never unbounded()\n"), "");
     }
 
     #[test]
-    fn a_log_field_that_every_line_has_is_found() {
+    fn reserved_log_field_is_reported() {
         let of =
             |fields: &str| format!("//! Log.\nfn f(level: u8) {{ warn!({fields}, \"x\"); }}\n");
         for fields in ["level", "%level", "shard, level = level.0", "a = f(1, 2), target = 3"] {
@@ -168,20 +167,20 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_marks_are_found_in_any_text() {
+    fn unfinished_marks_are_reported_in_any_file() {
         let text = format!("fine\n# {}: later\n", UNFINISHED_MARKS[0]);
         assert!(messages("deploy/Dockerfile", &text).starts_with("deploy/Dockerfile:2:"));
     }
 
     #[test]
-    fn floats_are_found_in_deterministic_crates_only() {
+    fn floats_are_reported_in_deterministic_crates_only() {
         let text = "//! Rate.\nfn rate() -> f64 { 0.5 }\n";
         assert!(messages("shard/core/src/rate.rs", text).contains("not exact"));
         assert_eq!(messages("src/rate.rs", text), "");
     }
 
     #[test]
-    fn naming_raft_outside_its_file_is_found() {
+    fn restricted_import_of_raft_is_reported() {
         let text = "//! Apply.\nuse raft::RawNode;\n";
         assert!(messages("shard/core/src/apply.rs", text).contains("may name `raft`"));
         assert_eq!(messages("shard/core/src/replica.rs", text), "");
@@ -190,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn naming_rs_merkle_outside_its_file_is_found() {
+    fn restricted_import_of_rs_merkle_is_reported() {
         let text = "//! Log.\nuse rs_merkle::MerkleTree;\n";
         assert!(messages("proof/src/block_log.rs", text).contains("may name `rs_merkle`"));
     }

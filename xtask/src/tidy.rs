@@ -31,7 +31,7 @@ const TEXT_ENDINGS: &[&str] = &[
     "run",
 ];
 
-/// The input of the checks: every path, and the text of the files that people write.
+/// The input of the checks: every path, and the text of handwritten files.
 #[derive(Debug, Default)]
 pub struct Repository {
     /// Every file except hidden tool directories and build output.
@@ -121,13 +121,13 @@ impl Repository {
         let words = self.texts.iter().flat_map(words::check);
         let code: Vec<&TextFile> =
             self.texts.iter().filter(|it| it.path.ends_with(".rs")).collect();
-        // Decisions name what there was when they were made.
+        // Decision records may name tests that no longer exist.
         let present = documents().filter(|document| !document.path.starts_with("docs/decisions/"));
         let tests = documents::check_tests(&present.collect::<Vec<_>>(), &code);
         paths.chain(decisions).chain(words).chain(tests).collect()
     }
 
-    /// Checks that the image builds RocksDB in a layer that is kept.
+    /// Checks that the image builds RocksDB in a cacheable layer.
     pub fn image_findings(&self) -> Vec<Finding> {
         let file = |path: &str| self.texts.iter().find(|file| file.path == path);
         match (file(image::PATH), file(image::MANIFEST)) {

@@ -1,7 +1,6 @@
-//! Words that documents, comments and messages do not use any more, and what to write instead: the field's terms, one name for each thing.
+//! Reports retired words and suggests the standard term for each.
 //!
-//! Owns the table. Checks what people read: documents, comments, and the texts of programs. Code, names in back quotes, code
-//! blocks and targets of links are those of programs, and stay.
+//! Checks documents, comments and messages. Code, names in backticks, code blocks and link targets are exempt.
 
 use crate::code::places;
 use crate::{Finding, TextFile};
@@ -46,7 +45,7 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
     findings
 }
 
-/// What people read of a file, with its line breaks; `None` for files that are not checked.
+/// The human-readable text of a file, with its line breaks; `None` for files that are not checked.
 fn prose(file: &TextFile) -> Option<String> {
     let is_exempt = EXEMPT.iter().any(|path| file.path.starts_with(path));
     match file.path.rsplit_once('.')?.1 {
@@ -59,7 +58,7 @@ fn prose(file: &TextFile) -> Option<String> {
     }
 }
 
-/// The comments of a file that have lines of their own.
+/// The full-line comments of a file.
 fn comments(text: &str, marker: &str) -> String {
     let mut prose = String::with_capacity(text.len() / 4);
     for line in text.lines() {
@@ -71,8 +70,8 @@ fn comments(text: &str, marker: &str) -> String {
     prose
 }
 
-/// The same of a file in Rust, and what the program says: literals with a space, as others may be stored names. Those of
-/// tests are left out.
+/// The comments and messages of a Rust file. Only literals with a space count, because others may be stored names.
+/// Literals in tests are skipped.
 fn comments_and_texts(text: &str) -> String {
     let mut prose = String::with_capacity(text.len() / 4);
     let mut is_test = false;
@@ -90,7 +89,7 @@ fn comments_and_texts(text: &str) -> String {
     prose
 }
 
-/// Adds a line without what stands in back quotes.
+/// Appends a line without its code spans.
 fn push_spoken(prose: &mut String, line: &str) {
     for (part, is_spoken) in line.split('`').zip([true, false].into_iter().cycle()) {
         prose.push_str(if is_spoken { part } else { "`" });
@@ -132,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retired_word_is_found_with_its_line_and_what_to_write() {
+    fn retired_word_is_reported_with_line_and_replacement() {
         assert_eq!(
             found("docs/a.md", "fine\nTwo Laggards.\n"),
             ["docs/a.md:2: \"laggards\" is retired; write: lagging follower"]
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_programs_say_is_read_as_well() {
+    fn retired_word_is_reported_in_messages() {
         for text in ["#[error(\"nobody was told\")]", "info!(\n    \"nobody was told\"\n);"] {
             assert_eq!(found("src/a.rs", text).len(), 1, "{text}");
         }
@@ -152,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn code_links_and_parts_of_words_pass() {
+    fn retired_word_is_ignored_in_code_links_and_longer_words() {
         for text in [
             "`state=\"asleep\"` and `told`",
             "```sh\nmake oracles\n```\n",
@@ -164,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn decisions_keep_their_words_and_comments_do_not() {
+    fn retired_word_is_ignored_in_decision_records() {
         assert_eq!(found("docs/decisions/0001-a.md", "a stranger"), [""; 0]);
         assert_eq!(found("src/a.rs", "let stranger = 1;\n    /// A stranger.\n").len(), 1);
     }

@@ -1,5 +1,5 @@
-//! Which crate may depend on which: the dependencies between our crates, the owners of heavy dependencies, and the rule
-//! that versions and lints are defined only at the root.
+//! Checks the workspace: allowed dependencies between our crates, which crates may use heavy dependencies, and that
+//! versions and lints are defined only in the root manifest.
 
 use std::path::Path;
 
@@ -96,7 +96,7 @@ pub const OWNERS: &[(&str, &[&str])] = &[
 
 /// Manifests with lints of their own, and why.
 const OWN_LINTS: &[(&str, &str)] =
-    &[("proof/browser/Cargo.toml", "exports functions, which an attribute for unsafe code does")];
+    &[("proof/browser/Cargo.toml", "exporting functions needs an unsafe attribute")];
 
 /// A crate of the workspace with all dependencies in its manifest, of every kind.
 #[derive(Debug, Clone)]
@@ -126,13 +126,13 @@ pub fn check_arrows(packages: &[Package]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for package in packages {
         let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == package.name) else {
-            findings.push(Finding::new(&package.name, "has no row in the table of arrows"));
+            findings.push(Finding::new(&package.name, "is missing from the dependency table in xtask/src/workspace.rs"));
             continue;
         };
         for dependency in &package.dependencies {
             let ours = packages.iter().any(|other| other.name == *dependency);
             if ours && dependency != TEST_SUPPORT && !allowed.contains(&dependency.as_str()) {
-                findings.push(Finding::new(&package.name, format!("may not name {dependency}")));
+                findings.push(Finding::new(&package.name, format!("may not depend on {dependency}")));
             }
         }
     }
@@ -149,7 +149,7 @@ pub fn check_owners(packages: &[Package]) -> Vec<Finding> {
                 rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
             });
             if let Some((_, owners)) = owned.filter(|(_, o)| !o.contains(&package.name.as_str())) {
-                let message = format!("{dependency} belongs to {}", owners.join(", "));
+                let message = format!("{dependency} may be used only by {}", owners.join(", "));
                 findings.push(Finding::new(&package.name, message));
             }
         }
@@ -219,25 +219,25 @@ mod tests {
     }
 
     #[test]
-    fn allowed_arrows_pass() {
+    fn allowed_dependencies_pass() {
         let packages = [package("ledger-proof", &["ledger-types"]), package("ledger-types", &[])];
         assert_eq!(check_arrows(&packages), []);
     }
 
     #[test]
-    fn an_arrow_that_points_up_is_found() {
+    fn forbidden_dependency_is_reported() {
         let packages = [package("ledger-proof", &[]), package("ledger-types", &["ledger-proof"])];
         let findings = check_arrows(&packages);
-        assert_eq!(findings, [Finding::new("ledger-types", "may not name ledger-proof")]);
+        assert_eq!(findings, [Finding::new("ledger-types", "may not depend on ledger-proof")]);
     }
 
     #[test]
-    fn a_crate_without_a_row_is_found() {
+    fn crate_missing_from_table_is_reported() {
         assert_eq!(check_arrows(&[package("ledger-extra", &[])]).len(), 1);
     }
 
     #[test]
-    fn no_arrow_leads_back_to_its_start() {
+    fn dependency_table_is_acyclic() {
         fn reaches(from: &str, to: &str) -> bool {
             let row = ARROWS.iter().find(|(name, _)| *name == from).expect("row of the table");
             row.1.iter().any(|next| *next == to || reaches(next, to))
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dependency_outside_its_owner_is_found() {
+    fn heavy_dependency_outside_its_owner_is_reported() {
         for (name, dependency) in [
             ("ledger", "rocksdb"),
             ("ledger-shard", "raft"),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_outside_the_root_is_found() {
+    fn version_outside_root_manifest_is_reported() {
         let manifest = |text: &str| {
             let text = format!("[package]\nname = \"a\"\n{text}");
             check_manifest(&TextFile { path: "a/Cargo.toml".into(), text })

@@ -3,14 +3,14 @@
 use xtask::{Finding, long_runs, tidy};
 
 #[test]
-fn the_repository_keeps_its_rules() {
+fn repository_passes_tidy() {
     let findings = tidy::run(&tidy::repository_root()).expect("the repository is readable");
     let lines: Vec<String> = findings.iter().map(Finding::to_string).collect();
     assert!(lines.is_empty(), "{} findings:\n{}", lines.len(), lines.join("\n"));
 }
 
 #[test]
-fn chaos_finds_the_names_of_its_mixes() {
+fn chaos_mix_names_are_parsed() {
     let mixes = tidy::read(&tidy::repository_root(), long_runs::MIXES_PATH).unwrap();
     let names = long_runs::mix_names(&mixes);
     for name in ["kill", "pause", "partition", "slow", "disk", "clock", "all"] {

@@ -1,4 +1,4 @@
-//! `xtask/rocksdb-cxx.sh` as a build script uses it: called once for each file of a crate, here a small one.
+//! Tests `xtask/rocksdb-cxx.sh` as a build script calls it, once per source file, on a small fake crate.
 
 #![expect(clippy::unwrap_used, reason = "a failed test stops and says why")]
 
@@ -106,7 +106,7 @@ impl Build {
         Command::new(program).status().unwrap().code().unwrap()
     }
 
-    /// Takes the compiler calls so far that had code to compile.
+    /// Returns and clears the logged compiler calls that compiled real code.
     fn take_calls(&self) -> Vec<String> {
         let calls = fs::read_to_string(self.path("calls")).unwrap_or_default();
         let _ = fs::remove_file(self.path("calls"));
@@ -210,7 +210,7 @@ fn builds_at_the_same_time_share_whole_groups() {
     let builds = [Build::new(), Build::new()];
     fs::remove_dir(builds[1].path("cache")).unwrap();
     symlink(builds[0].path("cache"), builds[1].path("cache")).unwrap();
-    // Both compile the first group at once: each waits until the other one has begun.
+    // Make both compile the first group concurrently: each waits until the other has started.
     let meeting = builds[0].path("cache/meeting");
     fs::create_dir(&meeting).unwrap();
     for (number, build) in builds.iter().enumerate() {
@@ -244,10 +244,10 @@ fn a_cache_that_cannot_be_written_costs_only_the_cache() {
 }
 
 #[test]
-fn clang_comes_first_and_any_other_compiler_is_enough() {
+fn compiler_selection_prefers_clang() {
     let tools = tempfile::tempdir().unwrap();
     let found = |own: &str| {
-        // Nothing but these compilers is on the path.
+        // Only these compilers are in `PATH`.
         let alone = "bash=$BASH PATH=$0; exec \"$bash\" \"$@\"";
         let mut command = Command::new("bash");
         command.args(["-c", alone]).arg(tools.path()).arg(script()).arg("--version");
@@ -258,11 +258,11 @@ fn clang_comes_first_and_any_other_compiler_is_enough() {
         write_program(&tools.path().join(name), &format!("echo {name}"));
         assert_eq!(found("").trim_end(), name);
     }
-    assert_eq!(found("g++").trim_end(), "g++", "unless you name one");
+    assert_eq!(found("g++").trim_end(), "g++", "LEDGER_CXX overrides the choice");
 }
 
 #[test]
-fn make_passes_on_the_compiler_that_you_name() {
+fn compiler_named_by_cxx_is_forwarded_by_make() {
     let folder = tempfile::tempdir().unwrap();
     let rules = folder.path().join("show.mk");
     fs::write(&rules, "show:\n\t@echo \"$${LEDGER_CXX-none}, $${CXX-none}\"\n").unwrap();
@@ -283,7 +283,7 @@ fn make_passes_on_the_compiler_that_you_name() {
 }
 
 #[test]
-fn what_is_not_rocksdb_goes_to_the_compiler_as_it_is() {
+fn compiler_wrapper_passes_other_sources_through() {
     let build = Build::new();
     fs::write(build.path("crate/other.cc"), "int other() { return 1; }\n").unwrap();
     let object = build.path("out/other.o");
@@ -294,7 +294,7 @@ fn what_is_not_rocksdb_goes_to_the_compiler_as_it_is() {
 }
 
 #[test]
-fn unused_sources_are_not_compiled() {
+fn compiler_wrapper_skips_unused_sources() {
     let build = Build::new();
     fs::write(build.path("crate/rocksdb/db/repair.cc"), "#error must not be compiled\n").unwrap();
     let sources = "db/file_0.cc\ndb/repair.cc\ndb/file_1.cc";

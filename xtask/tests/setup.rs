@@ -7,13 +7,13 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-/// Runs the script with these programs alone on its path. Returns whether it is content, and what it said.
+/// Runs the script with only these programs in `PATH`. Returns whether it succeeded, and its stderr.
 fn set_up(programs: &[&str]) -> (bool, String) {
     let machine = tempfile::tempdir().unwrap();
     let path = machine.path().join("programs");
     fs::create_dir(&path).unwrap();
     for program in programs {
-        // It is looked for and not started.
+        // The script only checks that it exists.
         symlink("/bin/sh", path.join(program)).unwrap();
     }
     let old_bash = machine.path().join("old_bash");
@@ -28,7 +28,7 @@ fn set_up(programs: &[&str]) -> (bool, String) {
 }
 
 #[test]
-fn every_missing_tool_is_named_at_once() {
+fn setup_lists_all_missing_tools_at_once() {
     let (is_content, said) = set_up(&["cargo"]);
     assert!(!is_content && said.contains("apt-get install protobuf-compiler g++ make"), "{said}");
     let (is_content, said) = set_up(&["cargo", "protoc", "clang++"]);
@@ -36,7 +36,7 @@ fn every_missing_tool_is_named_at_once() {
 }
 
 #[test]
-fn a_machine_with_all_tools_is_told_what_a_first_build_does() {
+fn setup_with_all_tools_explains_first_build() {
     let (is_content, said) = set_up(&["cargo", "protoc", "g++", "make"]);
     assert!(is_content && said.contains("compiles RocksDB"), "{said}");
     assert!(said.contains("half the time with clang"), "{said}");

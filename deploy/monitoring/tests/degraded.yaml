@@ -1,20 +1,20 @@
-# One of three nodes is lost, then a second one, then both are back.
+# One of three nodes goes down, then a second one, then both return.
 # The series below come from real nodes: record.py and series.py wrote them.
 rule_files: [../rules.yaml]
 evaluation_interval: 15s
 tests:
   - interval: 15s
     promql_expr_test:
-      # A node that is away for less than five minutes may be in an update.
+      # A node that is down for less than five minutes may just be upgrading.
       - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
         eval_time: 300s
         exp_samples: []
-      # One node is lost.
+      # One node is down.
       - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
         eval_time: 405s
         exp_samples:
           - {labels: '{alertname="LedgerMemberSilent", severity="warning"}', value: 1}
-      # So is the majority of every shard.
+      # Every shard has lost its quorum.
       - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
         eval_time: 500s
         exp_samples:

@@ -1,4 +1,4 @@
-# All disks are filled up, and later there is room again.
+# All disks fill up, and are later freed.
 # The series below come from real nodes: record.py and series.py wrote them.
 rule_files: [../rules.yaml]
 evaluation_interval: 15s
@@ -8,7 +8,7 @@ tests:
       - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
         eval_time: 300s
         exp_samples: []
-      # The nodes had little processor time while they were recorded, so their writes were slow as well.
+      # The nodes were short of CPU during the recording, so their writes were slow as well.
       - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
         eval_time: 375s
         exp_samples:

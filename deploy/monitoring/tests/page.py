@@ -18,7 +18,7 @@ def rules():
 
 
 def documented():
-    """A row has what is measured, and for each severity the level at which the alert fires, if there is one."""
+    """Yields the documented alerts. A row has the expression and, per severity, the threshold if there is one."""
     for line in PAGE.read_text().splitlines():
         if line.startswith("| `Ledger"):
             name, measured, warning, critical, wait = (cell.strip(" `") for cell in line.split("|")[1:6])

@@ -1,4 +1,4 @@
-"""Asks a real Prometheus, which scrapes what real nodes exported, every query of the rules and of the dashboard.
+"""Runs every query of the rules and the dashboard against a real Prometheus that scrapes recorded node metrics.
 
 Fails if a query has an error, selects what no node exports, or leaves a panel empty. Needs `prometheus` in the PATH.
 """
@@ -28,7 +28,7 @@ OPERATORS = {"and", "or", "unless", "bool", "offset"}
 
 
 class Exporter(BaseHTTPRequestHandler):
-    """Serves what a node exported: at the first request of each node the earlier scrape, then the later one."""
+    """Serves a node's recorded metrics: the earlier scrape on its first request, then the later one."""
 
     asked = set()
 
@@ -46,7 +46,7 @@ class Exporter(BaseHTTPRequestHandler):
 
 
 class Prometheus:
-    """A server with the rules, which scrapes the exporter."""
+    """A Prometheus server that has the rules and scrapes the exporter."""
 
     def __init__(self, directory, exporter):
         with socket.socket() as probe:
@@ -73,7 +73,7 @@ class Prometheus:
             self.process = subprocess.Popen(arguments, stdout=log, stderr=log)
 
     def get(self, what, **parameters):
-        """The data of an answer. Raises ValueError with the reason if the request was refused."""
+        """The data of a response. Raises ValueError with the reason if the request was rejected."""
         url = f"http://{self.address}/api/v1/{what}?{urllib.parse.urlencode(parameters)}"
         try:
             with urllib.request.urlopen(url, timeout=30) as answer:
@@ -94,13 +94,13 @@ class Prometheus:
 
 
 def selectors(query):
-    """Name and matchers of everything that a query selects."""
+    """The metric name and label matchers of each selector in a query."""
     found = SELECTOR.findall(re.sub(r"\[[^]]*\]", "", GROUPING.sub("", query)))
     return [(name, matchers) for name, matchers in found if name not in OPERATORS]
 
 
 def problems(prometheus, query):
-    """What is wrong with the names in a query."""
+    """Problems with the metric and label names in a query."""
     labels = set()
     for name, matchers in selectors(query):
         series = prometheus.get("series", **{"match[]": name + matchers})
@@ -116,7 +116,7 @@ def problems(prometheus, query):
 
 
 def panel_problems(prometheus, target):
-    """What is wrong with a query of the dashboard."""
+    """Problems with a dashboard query."""
     query = target["expr"]
     for variable, value in VARIABLES.items():
         query = query.replace(variable, value)
@@ -130,11 +130,11 @@ def panel_problems(prometheus, target):
 
 
 def dashboard_queries():
-    """Every query of the dashboard with the place where it stands."""
+    """Every dashboard query, with its location."""
     dashboard = json.loads((HERE.parent / "dashboard.json").read_text())
     for variable in dashboard["templating"]["list"]:
         if variable["type"] == "query":
-            # What Grafana makes of label_values(SELECTOR, LABEL) is no PromQL.
+            # Grafana's label_values(SELECTOR, LABEL) is not PromQL.
             series, label = re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]).groups()
             yield variable["label"], {"expr": f"count by ({label}) ({series})", "legendFormat": f"{{{{{label}}}}}"}
     for panel in dashboard["panels"]:
@@ -142,7 +142,7 @@ def dashboard_queries():
 
 
 def check(prometheus):
-    """All problems, each with the place and the query; and how many queries there were."""
+    """Returns all problems, each with its location and query, and the number of queries."""
     found, count = [], 0
     groups = prometheus.get("rules")["groups"]
     for rule in (rule for group in groups for rule in group["rules"]):
@@ -167,7 +167,7 @@ def main():
     with tempfile.TemporaryDirectory() as directory:
         prometheus = Prometheus(Path(directory), exporter.server_port)
         try:
-            # The last rule to have a value: it needs two scrapes.
+            # This rule is the last to get a value, because it needs two scrapes.
             prometheus.wait("request_latency_p99 > 0 and on () (count(ledger_ready) == 3)")
             found, count = check(prometheus)
         finally:

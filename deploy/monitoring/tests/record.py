@@ -1,8 +1,8 @@
-"""Records what real nodes export in one state: record.py LEDGER DIRECTORY STATE
+"""Records the metrics of real nodes in one scenario: record.py LEDGER DIRECTORY STATE
 
-LEDGER is the server's program, STATE is healthy, rolling, degraded or full. Each scrape becomes a file
+LEDGER is the server binary. STATE is healthy, rolling, degraded or full. Each scrape is written to the file
 DIRECTORY/STATE/SECOND.NODE. Takes up to 12 minutes, since alerts wait for minutes; all states can be recorded at once.
-Needs root, for disks of its own, and the stubs and packages that examples/python/README.md names.
+Needs root to mount its disks, and the stubs and packages listed in examples/python/README.md.
 """
 
 import os
@@ -67,7 +67,7 @@ class Node:
             self.process = None
 
     def get(self, path):
-        """The answer to a request, or nothing if there is no good one."""
+        """The response to a request, or nothing if the request fails."""
         try:
             with urllib.request.urlopen(f"http://{self.http}{path}", timeout=5) as answer:
                 return answer.read()
@@ -108,7 +108,7 @@ class Recorder:
             self.nodes[number].wait_ready()
 
     def write(self):
-        """Writes to one vault, through all nodes, until all is over. Failures are part of what is recorded."""
+        """Writes to one vault through all nodes until the recording ends. Failures are part of the recording."""
         channels = [grpc.insecure_channel(address) for address in self.peers]
         admins = admin_grpc.AdminServiceStub(channels[0])
         name = f"record-{uuid.uuid4()}"
@@ -132,7 +132,7 @@ class Recorder:
             self.written += 1
 
     def record(self, state, seconds, steps):
-        """Scrapes for so long, and takes each step at its second."""
+        """Scrapes for the given duration, and runs each step at its scheduled second."""
         directory = self.directory / state
         directory.mkdir(parents=True)
         began = time.monotonic()
@@ -146,7 +146,7 @@ class Recorder:
             print(f"{state} {second} s, {self.written} writes", flush=True)
 
     def update(self):
-        """What Kubernetes does: one node after the other, the next once it is ready."""
+        """A rolling restart as in Kubernetes: one node at a time, the next once it is ready."""
         for node in self.nodes:
             node.stop()
             time.sleep(5)
@@ -159,12 +159,12 @@ class Recorder:
         return 330, {15: self.update}
 
     def degraded(self):
-        """One node is lost, then a second one and with it the majority, then both are back."""
+        """One node goes down, then a second one, which loses the quorum; then both return."""
         lose, lose_majority = (lambda number=number: self.nodes[number].stop(kill=True) for number in (2, 1))
         return 630, {15: lose, 420: lose_majority, 510: lambda: self.start(1, 2)}
 
     def full(self):
-        """All disks are filled up, and later there is room again."""
+        """All disks fill up, and are later freed."""
         fill, empty = ([getattr(node, step) for node in self.nodes] for step in ("fill_disk", "empty_disk"))
         return 450, {15: lambda: [step() for step in fill], 390: lambda: [step() for step in empty]}
 

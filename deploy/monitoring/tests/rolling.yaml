@@ -1,4 +1,4 @@
-# All nodes are restarted one after the other, as in an update: no alert fires at any time.
+# A rolling restart of all nodes, as in an upgrade: no alert fires at any time.
 # The series below come from real nodes: record.py and series.py wrote them.
 rule_files: [../rules.yaml]
 evaluation_interval: 15s

@@ -1,6 +1,6 @@
-"""Makes small test data of a recording: series.py DIRECTORY, which record.py has filled
+"""Reduces a recording from record.py to small test data: series.py DIRECTORY
 
-Writes what the rules read into the test of each state, below its line `input_series:`, and two scrapes of each healthy
+Writes the series that the rules read into each scenario's test, below its `input_series:` line, and two scrapes of each healthy
 node into nodes/.
 """
 
@@ -12,16 +12,16 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 INTERVAL_S = 15
 TARGET = 'instance="{}", job="ledger", namespace="inferadb"'
-# What a node that is gone leaves behind, and later nothing.
+# The series of a node that is down: a stale marker, then no samples.
 GONE, NOTHING = "stale", "_"
 LINE_MAX = 120
-# Of the histogram, the method that clients used all the time, and the buckets around what rules compare with.
+# Keep only the histogram of the method that clients used throughout, and the buckets around the rules' thresholds.
 METHOD = 'method="ledger.v1.WriteService/Write"'
 BUCKET_MIN_S = 0.05
 
 
 def scrapes(state):
-    """For each scrape of a state, the nodes that answered with their series and values."""
+    """For each scrape of a scenario, the nodes that responded, with their series and values."""
     files = sorted(state.iterdir())
     last = max(int(path.name.split(".")[0]) for path in files)
     found = [{} for _ in range(last // INTERVAL_S + 1)]
@@ -33,7 +33,7 @@ def scrapes(state):
 
 
 def is_unused(series, value):
-    """True for a histogram of requests that nobody made, and most of a scrape is that."""
+    """True for the histogram of a method that was never called. These make up most of a scrape."""
     return series.startswith("ledger_request_duration_seconds") and value == "0"
 
 
@@ -54,7 +54,7 @@ def values(found, node, series):
 
 
 def is_needed(name, labels, names):
-    """True for what a rule reads and what can change its result."""
+    """True for a series that a rule reads and that can change its result."""
     if name not in names or "le=" not in labels:
         return name in names
     bound = re.search(r'le="(.+?)"', labels)[1]
@@ -62,7 +62,7 @@ def is_needed(name, labels, names):
 
 
 def wrapped(key, words):
-    """A field with a quoted text, over as many lines as it needs."""
+    """A YAML field with a quoted string, wrapped over several lines."""
     lines, line = [], f"{key}: '"
     for word in words:
         if len(line) + len(word) > LINE_MAX - 2:

@@ -1,4 +1,4 @@
-# Thresholds of what cannot be recorded in minutes or without damage. Names and labels are those that nodes export.
+# Synthetic series for conditions that take too long to record or need corruption. Names and labels match real exports.
 rule_files: [../rules.yaml]
 evaluation_interval: 1m
 tests:

@@ -1,3 +1,3 @@
 #!/bin/sh
-# Runs a server that may open only so many files, whatever it asks for.
+# Runs a server with a hard limit on open files, which it cannot raise.
 ulimit -n "$OPEN_FILES" && exec "$SERVER" "$@"

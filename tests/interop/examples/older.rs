@@ -1,5 +1,5 @@
-//! A client of February 2026, one call per run, for the tests that need two generations on one cluster: Cargo cannot
-//! build both into one program.
+//! A client built with the SDK of February 2026, which makes one call per run. Tests that need two SDK generations run
+//! it as a process, because Cargo cannot link both into one binary.
 //!
 //! `older URL create NAME` prints a new namespace and a vault in it, `older URL names` all namespaces,
 //! `older URL set NAMESPACE VAULT KEY VALUE` nothing, and `older URL get NAMESPACE VAULT KEY` the value.

@@ -1,7 +1,6 @@
-//! A cluster of real server processes for third-party clients.
+//! A cluster of real server processes for testing third-party clients.
 //!
-//! Owns a cluster's processes and directory. Must never use the repository's own client or types: the clients under
-//! test know nothing of them.
+//! It does not use this repository's client or types, because the clients under test do not have them.
 
 #[path = "../../../cli/src/process.rs"]
 pub mod process;
@@ -25,8 +24,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Bootstraps a cluster of the given program and waits until all nodes serve. Settings are environment variables.
-    /// Panics if the program is missing or the cluster does not start.
+    /// Bootstraps a cluster from the given binary and waits until all nodes are ready. Settings are environment
+    /// variables. Panics if the binary is missing or the cluster does not start.
     pub async fn start(program: &Path, nodes: usize, settings: &[(&str, &str)]) -> Cluster {
         assert!(program.exists(), "{} is not built: make programs", program.display());
         let slot = CLUSTER_SLOTS.acquire().await.expect("the semaphore is never closed");
@@ -45,7 +44,7 @@ impl Cluster {
         format!("http://{}", self.servers[node].address())
     }
 
-    /// The number of a node by its name.
+    /// The index of the node with this name.
     pub fn number_of(&self, name: &str) -> usize {
         let found = self.servers.iter().position(|server| server.spec().name == name);
         found.expect("a node of this cluster")
@@ -62,13 +61,13 @@ impl Cluster {
         assert!(status.success(), "{status}");
     }
 
-    /// Restarts a killed or stopped node and waits until it serves.
+    /// Restarts a killed or stopped node and waits until it is ready.
     pub async fn resume(&mut self, node: usize) {
         self.servers[node].resume().expect("the program starts again");
         self.servers[node].wait_ready(READY_TIME_MAX).await.expect("the node comes back");
     }
 
-    /// Asserts that every node serves.
+    /// Asserts that every node is ready.
     pub async fn assert_ready(&self) {
         for server in &self.servers {
             assert!(server.is_ready().await, "{}", server.log_tail());

@@ -1,8 +1,8 @@
-//! The published clients against a real cluster, unchanged: `inferadb-ledger-sdk` and the storage backend of the
-//! Engine, `inferadb-common-storage-ledger`, from crates.io.
+//! Runs the unmodified published clients against a real cluster: `inferadb-ledger-sdk`, and the Engine's storage
+//! backend `inferadb-common-storage-ledger`.
 //!
-//! Owns what those clients rely on. `make test` runs this after it has built the server; by hand, with the same
-//! `CARGO_TARGET_DIR`: `cargo test --manifest-path tests/interop/Cargo.toml --locked`.
+//! `make test` runs this after building the server. To run it manually, use the same `CARGO_TARGET_DIR` and `cargo test
+//! --manifest-path tests/interop/Cargo.toml --locked`.
 
 mod published {
     mod failover;

@@ -1,7 +1,5 @@
-//! Checks that the image builds RocksDB in a layer that is kept: it finds the dependency in the root manifest, and no
-//! line of our source changes what it is made from.
-//!
-//! Reads the Dockerfile as far as that needs. Must never build anything.
+//! Checks that the Dockerfile builds RocksDB in a cacheable layer: the layer takes the dependency from the root
+//! manifest, and no source file of ours invalidates it. The check only parses the Dockerfile.
 
 use std::collections::BTreeSet;
 
@@ -9,18 +7,18 @@ use crate::{Finding, TextFile};
 
 /// The Dockerfile.
 pub const PATH: &str = "deploy/Dockerfile";
-/// The manifest with the line that the layer takes.
+/// The manifest from which the layer takes the RocksDB dependency line.
 pub const MANIFEST: &str = "Cargo.toml";
 /// The stage that builds RocksDB.
 const STAGE: &str = "rocksdb";
-/// What precedes the beginning of that line in the Dockerfile, up to the next quotation mark.
+/// The text in the Dockerfile that precedes the pattern for that line. The pattern ends at the next quote.
 const TAKEN: &str = "grep '^";
-/// Endings of source files.
+/// Extensions of source files.
 const SOURCE_ENDINGS: [&str; 2] = [".rs", ".proto"];
 
 /// A stage of the Dockerfile.
 struct Stage<'a> {
-    /// Empty if it has none.
+    /// Empty if the stage is unnamed.
     name: &'a str,
     parent: &'a str,
     lines: Vec<&'a str>,
@@ -40,7 +38,7 @@ pub fn check(dockerfile: &TextFile, manifest: &str, paths: &BTreeSet<String>) ->
         };
         if let Some(source) = paths.iter().find(is_source) {
             messages.push(format!(
-                "stage {STAGE} gets {copied:?}, so RocksDB is built again when {source} changes"
+                "stage {STAGE} copies {copied:?}, so RocksDB is rebuilt when {source} changes"
             ));
         }
     }
@@ -66,7 +64,7 @@ fn stages(dockerfile: &str) -> Vec<Stage<'_>> {
     stages
 }
 
-/// What is wrong with the line that the stage takes from the manifest: its own manifest gets nothing else.
+/// Checks that the stage's pattern matches exactly one complete line of the manifest, which is all that the stage gets.
 fn dependency_message(stage: &Stage<'_>, manifest: &str) -> Option<String> {
     let taken = stage.lines.iter().find_map(|line| line.split_once(TAKEN));
     let Some((beginning, _)) = taken.and_then(|(_, rest)| rest.split_once('\'')) else {
@@ -101,7 +99,7 @@ fn copied_by(line: &str) -> Vec<&str> {
         return Vec::new();
     }
     let mut files: Vec<&str> = words.filter(|word| !word.starts_with("--")).collect();
-    // The last one is where they go.
+    // The last argument is the destination.
     files.pop();
     files
 }
@@ -133,17 +131,17 @@ mod tests {
     }
 
     #[test]
-    fn the_shipped_image_keeps_its_layer() {
+    fn shipped_image_caches_rocksdb_layer() {
         assert_eq!(after(("", ""), ("", "")), "");
     }
 
     #[test]
-    fn each_way_to_lose_the_layer_is_found() {
+    fn image_changes_that_break_layer_caching_are_reported() {
         for (from, to, message) in [
             ("AS rocksdb", "AS database", "has no stage rocksdb"),
             ("COPY .cargo .cargo", "COPY . .", "when src/main.rs changes"),
-            ("COPY .cargo .cargo", "COPY --chown=1:1 ./src/ .cargo /x/", "gets \"./src/\""),
-            // In the stage before it, whose layers it is built on.
+            ("COPY .cargo .cargo", "COPY --chown=1:1 ./src/ .cargo /x/", "copies \"./src/\""),
+            // In the parent stage, whose layers it builds on.
             ("COPY xtask/setup.sh xtask/", "COPY xtask xtask", "when xtask/src/main.rs changes"),
             ("grep '^rocksdb = '", "grep '^stones = '", "has 0 lines \"stones = \""),
             ("grep '^rocksdb = '", "grep rocksdb", "takes no line"),

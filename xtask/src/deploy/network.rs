@@ -1,6 +1,6 @@
-//! Checks network policies against the traffic that nodes need: no flow is missing, and none is too many.
+//! Checks that the network policies allow exactly the traffic that nodes need.
 //!
-//! Owns the list of flows. Reads both kinds of policy, Cilium's and the standard one.
+//! Both Cilium and standard Kubernetes policies are supported.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::{NAME, NAME_LABEL, NAMESPACE, container, list, text};
 
 /// The kinds of policies, each of which must exist.
 pub(super) const KINDS: [&str; 2] = ["CiliumNetworkPolicy", "NetworkPolicy"];
-/// Who needs which port of a node: name label and port name.
+/// The required ingress flows: the client's name label and the node's port name.
 const FLOWS: [(&str, &str); 5] = [
     ("inferadb-engine", "grpc"),
     ("inferadb-control", "grpc"),
@@ -18,7 +18,7 @@ const FLOWS: [(&str, &str); 5] = [
     (NAME, "grpc"),
     ("prometheus", "http"),
 ];
-/// Stands for any peer or port, where a rule names none.
+/// The wildcard for a rule that names no peer or no port.
 const ANY: &str = "anybody";
 
 /// A peer and a port.
@@ -44,15 +44,15 @@ pub(super) fn messages(policy: &Value, stateful_set: &Value) -> Vec<String> {
         FLOWS.iter().map(|(from, port)| ((*from).to_owned(), number(port))).collect();
     let allowed = flows(&policy["spec"], "ingress", ["fromEndpoints", "from"]);
     let missing = needed.difference(&allowed);
-    messages.extend(missing.map(|(from, port)| format!("keeps {from} from port {port}")));
+    messages.extend(missing.map(|(from, port)| format!("blocks {from} from port {port}")));
     let surplus = allowed.difference(&needed);
     messages.extend(surplus.map(|(from, port)| format!("lets {from} reach port {port}")));
     let outward = flows(&policy["spec"], "egress", ["toEndpoints", "to"]);
     if !outward.contains(&(NAME.to_owned(), number("grpc"))) {
-        messages.push("keeps nodes from each other".to_owned());
+        messages.push("blocks traffic between nodes".to_owned());
     }
     if !outward.iter().any(|(_, port)| port == "53") {
-        messages.push("keeps nodes from asking for names".to_owned());
+        messages.push("blocks DNS queries".to_owned());
     }
     messages
 }
@@ -75,7 +75,7 @@ fn flows(spec: &Value, direction: &str, peers: [&str; 2]) -> BTreeSet<Flow> {
     flows
 }
 
-/// A rule without names applies to everybody.
+/// A rule without names matches everything.
 fn or_any(names: impl Iterator<Item = String>) -> Vec<String> {
     let names: Vec<String> = names.collect();
     if names.is_empty() { vec![ANY.to_owned()] } else { names }
@@ -99,15 +99,15 @@ mod tests {
     }
 
     #[test]
-    fn the_shipped_policies_pass_and_changed_ones_do_not() {
+    fn shipped_policies_pass_and_broken_ones_fail() {
         for policy in POLICIES {
             assert_eq!(findings(policy, "", ""), "");
             for (from, to, message) in [
-                ("name: inferadb-engine", "name: engine", "keeps inferadb-engine from port 50051"),
+                ("name: inferadb-engine", "name: engine", "blocks inferadb-engine from port 50051"),
                 ("name: inferadb-control", "name: web", "lets web reach port 50051"),
-                ("name: prometheus", "name: grafana", "keeps prometheus from port 9090"),
+                ("name: prometheus", "name: grafana", "blocks prometheus from port 9090"),
                 ("namespace: inferadb", "namespace: default", "is not in namespace"),
-                ("egress:", "other:", "keeps nodes from each other"),
+                ("egress:", "other:", "blocks traffic between nodes"),
             ] {
                 assert!(findings(policy, from, to).contains(message), "{from} -> {to}");
             }

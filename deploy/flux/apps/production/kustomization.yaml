@@ -5,7 +5,7 @@ resources:
 labels:
   - pairs:
       app.kubernetes.io/environment: production
-# The platform admits only images from there.
+# The platform admits images only from this registry.
 images:
   - name: inferadb/ledger
     newName: ghcr.io/inferadb/ledger
@@ -22,7 +22,7 @@ patches:
       - op: replace
         path: /spec/volumeClaimTemplates/0/spec/resources/requests/storage
         value: 50Gi
-      # Created by whoever runs the cluster: fast disks, reclaimPolicy Retain.
+      # The cluster's operator creates this class: fast disks, reclaimPolicy Retain.
       - op: add
         path: /spec/volumeClaimTemplates/0/spec/storageClassName
         value: ledger-storage

@@ -5,7 +5,7 @@ resources:
 labels:
   - pairs:
       app.kubernetes.io/environment: staging
-# The platform admits only images from there.
+# The platform admits images only from this registry.
 images:
   - name: inferadb/ledger
     newName: ghcr.io/inferadb/ledger

@@ -45,16 +45,16 @@ spec:
               args:
                 - |
                   cd /backups
-                  # What an earlier job left that was killed, or whose file was bad.
+                  # Remove leftovers of earlier jobs that were killed or produced a corrupt file.
                   rm -rf ledger-*.part ledger-*.bad .ledger-cli-*
                   file="ledger-$(date -u +%Y%m%dT%H%M%SZ).tar.gz"
                   ledger-cli snapshot create "$file"
-                  # A bad file must not push a good one out of the newest 14.
+                  # A corrupt file must not push a good one out of the newest 14.
                   ledger-cli snapshot verify "$file" || { mv "$file" "$file.bad"; exit 1; }
-                  # The new one stays, even if a wrong clock has given others later names.
+                  # Always keep the new file, even if a wrong clock gave others later names.
                   ls -1 ledger-*.tar.gz | grep -vxF "$file" | sort -r | tail -n +14 | xargs -r rm -f --
               env:
-                # The name alone, so that kustomize finds it and adds a prefix (name-references.yaml).
+                # The bare service name, so that kustomize finds it and adds its prefix (name-references.yaml).
                 - name: SERVICE
                   value: inferadb-ledger-client
                 - name: LEDGER_ENDPOINTS

@@ -1,4 +1,4 @@
-# Tells kustomize that a variable of the job names a Service: with a namePrefix it changes there, too.
+# Declares that a variable of the job names a Service, so that kustomize applies namePrefix to it.
 nameReference:
   - kind: Service
     version: v1

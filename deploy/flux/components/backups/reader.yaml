@@ -1,5 +1,5 @@
-# A pod that has the volume with the snapshots, to copy them from it. Apply it by hand, and delete it afterwards: the
-# volume can be in use on one machine only, so the nightly job may have to wait for it. It ends by itself after an hour.
+# A pod that mounts the snapshot volume, for copying files from it. Apply it manually and delete it afterwards: the volume
+# can be attached to only one host, so it may block the nightly job. The pod exits after an hour.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -1,6 +1,6 @@
-# Encrypts the connections of clients with the certificate in the secret `inferadb-ledger-tls`, which cert-manager can make.
-# Name this directory under `components:` of an environment, after `backups`. Create the certificate first, for example with
-# cert-manager. If you changed the namespace, the cluster domain or the prefix of the names, change them here too:
+# Enables TLS for client connections, with the certificate in the secret `inferadb-ledger-tls`.
+# List this directory under `components:` of an environment, after `backups`. Create the certificate first, for example with
+# cert-manager. If you changed the namespace, the cluster domain or the name prefix, change them here too:
 #   apiVersion: cert-manager.io/v1
 #   kind: Certificate
 #   metadata: { name: inferadb-ledger, namespace: inferadb }
@@ -20,7 +20,7 @@
 #       - ledger
 #       - localhost
 #     ipAddresses: ["127.0.0.1"]
-# The nodes are then `cert:spiffe://inferadb/ledger` in a closed cluster.
+# With authorization enabled, the nodes' identity is then `cert:spiffe://inferadb/ledger`.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:
@@ -46,7 +46,7 @@ patches:
           secret:
             secretName: inferadb-ledger-tls
             defaultMode: 0440
-  # Backups, if the environment has them. The job comes as the node does.
+  # The backup job, if the environment has one, uses the same certificate as the nodes.
   - target:
       kind: CronJob
       name: inferadb-ledger-backup

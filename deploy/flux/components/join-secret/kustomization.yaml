@@ -1,4 +1,4 @@
-# Lets only pods join that have the cluster's secret. Name this directory under `components:` of an environment, and make
+# Requires a shared secret for joining the cluster. List this directory under `components:` of an environment, and create
 # the secret first:
 #   openssl rand -hex 32 > join-secret
 #   kubectl -n inferadb create secret generic inferadb-ledger-join --from-file=join-secret

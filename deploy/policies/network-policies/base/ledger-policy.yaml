@@ -1,5 +1,5 @@
-# Who may talk to the nodes, and to whom they may: for every cluster whose network enforces policies. Probes of the kubelet
-# come from the pod's own host, which is always let in.
+# Allowed traffic to and from the nodes, for any cluster that enforces network policies. Kubelet probes
+# come from the pod's own host, which is always allowed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -45,7 +45,7 @@ spec:
       ports:
         - port: 9090
           protocol: TCP
-  # A node that learns of an address outside cannot be made to dial it.
+  # Restricts outbound traffic, so that a node cannot be tricked into dialing an external address.
   egress:
     - to:
         - podSelector:
@@ -54,7 +54,7 @@ spec:
       ports:
         - port: 50051
           protocol: TCP
-    # Names, wherever they are resolved: some clusters do that on the pod's own host.
+    # DNS, to any destination: some clusters resolve names on the pod's own host.
     - ports:
         - port: 53
           protocol: UDP

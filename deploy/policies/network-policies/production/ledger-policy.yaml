@@ -1,5 +1,5 @@
-# Who may talk to the nodes, and to whom they may: for clusters with Cilium. Probes of the kubelet come from the pod's own
-# host, which Cilium lets in.
+# Allowed traffic to and from the nodes, for clusters with Cilium. Kubelet probes come from the pod's own
+# host, which Cilium allows.
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
 metadata:
@@ -33,7 +33,7 @@ spec:
         - ports:
             - port: "50051"
               protocol: TCP
-    # Metrics. Without the expression only a Prometheus of this namespace would be meant.
+    # Metrics. Without the expression, only a Prometheus in this namespace would match.
     - fromEndpoints:
         - matchLabels:
             app.kubernetes.io/name: prometheus
@@ -44,7 +44,7 @@ spec:
         - ports:
             - port: "9090"
               protocol: TCP
-  # A node that learns of an address outside cannot be made to dial it.
+  # Restricts outbound traffic, so that a node cannot be tricked into dialing an external address.
   egress:
     - toEndpoints:
         - matchLabels:

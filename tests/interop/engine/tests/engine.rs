@@ -1,7 +1,7 @@
-//! The storage backend of November 2026 against a real cluster, unchanged: `inferadb-common-storage-ledger` from
-//! crates.io, with the newest SDK.
+//! Runs the unmodified storage backend of November 2026 (`inferadb-common-storage-ledger`, as published) with the
+//! newest SDK against a real cluster.
 //!
-//! Owns what that backend relies on beyond the needs of older clients.
+//! Covers what that backend relies on beyond the needs of older clients.
 
 #![expect(clippy::unwrap_used, reason = "a failed test stops and says why")]
 
@@ -14,7 +14,7 @@ use inferadb_common_storage_ledger::{LedgerBackend, LedgerBackendConfig};
 use inferadb_ledger_sdk::{ClientConfig, ListEntitiesOpts, ServerSource};
 use ledger_interop::Cluster;
 
-/// The organization that the backend uses, which is the first namespace, and its vaults, which nobody has created.
+/// The backend's organization, which is the first namespace, and its first vault, which does not exist yet.
 const ORGANIZATION: u64 = 1;
 const VAULT: u64 = 1_234_567;
 
@@ -102,7 +102,7 @@ async fn shows_what_has_expired_to_those_who_ask(backend: &LedgerBackend) {
         ..ListEntitiesOpts::default()
     };
     let client = backend.client();
-    // Once it was removed a second after its expiry.
+    // Regression check: expired entities were once removed a second after their expiry.
     let begun = std::time::Instant::now();
     while begun.elapsed() < Duration::from_secs(5) {
         let listed = client.list_entities(1.into(), backend.organization(), options.clone());
@@ -113,7 +113,7 @@ async fn shows_what_has_expired_to_those_who_ask(backend: &LedgerBackend) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_backend_works_as_published() {
+async fn published_backend_works_unmodified() {
     let settings = [("LEDGER_AUTO_CREATE_VAULTS", "true")];
     let cluster = Cluster::start(&server_program(), 3, &settings).await;
     create_organization(&cluster);

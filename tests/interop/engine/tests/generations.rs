@@ -1,8 +1,8 @@
-//! Two generations of published clients on one cluster: the SDK of May 2026, and that of February as a program
-//! (`tests/interop/examples/older.rs`).
+//! Runs two generations of published clients on one cluster: the SDK of May 2026, and that of February as a separate
+//! binary (`tests/interop/examples/older.rs`).
 //!
-//! Owns what the newer SDK needs of the storage part: organizations, vaults, relationships, leaders, and reasons for what
-//! is not served.
+//! Covers what the newer SDK needs from the storage API: organizations, vaults, relationships, leaders, and error
+//! reasons for unsupported calls.
 
 #![expect(clippy::unwrap_used, reason = "a failed test stops and says why")]
 
@@ -15,7 +15,7 @@ use inferadb_ledger_sdk::{
 };
 use ledger_interop::Cluster;
 
-/// Who asks, as these clients must say.
+/// The caller ID, which these clients require.
 const CALLER: UserSlug = UserSlug::new(42);
 
 fn target() -> PathBuf {
@@ -63,7 +63,7 @@ fn refusal<T: std::fmt::Debug>(outcome: Result<T, SdkError>) -> (String, String)
     }
 }
 
-/// What the older client created, seen and changed by the newer one.
+/// The newer client can read and rename what the older client created.
 async fn an_older_namespace_is_an_organization(cluster: &Cluster) {
     let client = newest(cluster, 1, None).await;
     let ids = older(cluster, &["create", "older"]);
@@ -157,7 +157,7 @@ async fn a_region_has_a_leader(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_of_february_and_may_share_a_cluster() {
+async fn sdk_generations_share_a_cluster() {
     let cluster = Cluster::start(&server_program(), 3, &[]).await;
     an_older_namespace_is_an_organization(&cluster).await;
     an_organization_is_an_older_namespace(&cluster).await;

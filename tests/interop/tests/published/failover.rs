@@ -12,12 +12,12 @@ use super::fixture::{WAIT_MAX, World, code_of, eventually, set};
 const WRITERS: usize = 16;
 const WRITES: usize = 60;
 
-/// How long a node tries to finish a write: its default deadline, minus a little for what came before.
+/// How long a node tries to finish a write: slightly less than its default deadline.
 const RECOVERY_TIME: Duration = Duration::from_secs(9);
 
-/// Writes keys that must not exist yet. A write that was executed twice would find its own key the second time. Returns
-/// the sequence numbers of the writes, in order. A failure is accepted only if the cluster ran out of time, as on an
-/// overloaded machine; then the key shows whether the write happened.
+/// Creates keys with `NotExists`, so that a write that was executed twice would fail its condition. Returns the writes'
+/// sequence numbers in order. A failure is tolerated only after a timeout, as on an overloaded machine; a read then
+/// shows whether the write happened.
 async fn write_once_each(
     client: LedgerClient,
     place: (i64, i64),
@@ -52,11 +52,11 @@ async fn wait_for(done: &AtomicUsize, count: usize) {
         now if now >= count => Ok(()),
         now => Err(now),
     };
-    eventually("writes go on", enough).await;
+    eventually("writes make progress", enough).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_write_is_executed_once_while_leaders_are_killed() {
+async fn failover_executes_each_write_once() {
     let mut world = World::make("once", &[]).await;
     let maker = world.client(0, "maker").await;
     let vault = world.vault(&maker).await;
@@ -75,7 +75,7 @@ async fn every_write_is_executed_once_while_leaders_are_killed() {
         wait_for(&done, round * WRITERS * WRITES / 5).await;
         let leader = world.leader_of(&observer, vault).await;
         if leader == entry {
-            // It leads now. Any other victim would then be part of every quorum until it is back.
+            // The entry node is now the leader and must stay up, so skip this round.
             continue;
         }
         world.cluster.kill(leader);
@@ -102,7 +102,7 @@ async fn write_blocks(client: &LedgerClient, place: (i64, i64), count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_goes_on_while_its_leader_is_killed_and_its_node_restarts() {
+async fn watch_survives_leader_kill_and_node_restart() {
     const BLOCKS: u64 = 20;
     let mut world = World::make("watched", &[]).await;
     let maker = world.client(0, "maker").await;
@@ -115,8 +115,8 @@ async fn a_watch_goes_on_while_its_leader_is_killed_and_its_node_restarts() {
     let mut next = 1;
     let mut see = async |until: u64| {
         while next <= until {
-            let block = tokio::time::timeout(WAIT_MAX, watch.next()).await.expect("it goes on");
-            let block = block.expect("the stream lives").expect("it goes on by itself");
+            let block = tokio::time::timeout(WAIT_MAX, watch.next()).await.expect("the watch timed out");
+            let block = block.expect("the stream ended early").expect("the watch reconnects automatically");
             assert_eq!((block.namespace_id, block.height), (place.0, next));
             next += 1;
         }
@@ -135,7 +135,7 @@ async fn a_watch_goes_on_while_its_leader_is_killed_and_its_node_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_that_is_opened_again_misses_and_repeats_nothing() {
+async fn watch_reopened_at_next_height_has_no_gap_or_duplicate() {
     const BLOCKS: u64 = 20;
     let mut world = World::make("again", &[]).await;
     let maker = world.client(0, "maker").await;

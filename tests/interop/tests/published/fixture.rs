@@ -92,7 +92,7 @@ where
     loop {
         match ask().await {
             Ok(answer) => return answer,
-            Err(error) => assert!(begun.elapsed() < WAIT_MAX, "{what}: not in time: {error:?}"),
+            Err(error) => assert!(begun.elapsed() < WAIT_MAX, "{what}: timed out: {error:?}"),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -44,7 +44,7 @@ async fn whole(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn twelve_thousand_items_are_listed_whole_and_in_order() {
+async fn list_of_12000_items_is_complete_and_ordered() {
     let world = World::make("lists", &[]).await;
     let writer = world.client(0, "writer").await;
     let vault = world.vault(&writer).await;

@@ -17,7 +17,7 @@ async fn read(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn namespaces_and_vaults_are_made_found_and_kept_apart() {
+async fn namespaces_and_vaults_are_created_listed_and_isolated() {
     let world = World::make("first", &[]).await;
     let client = world.client(1, "admin").await;
     let other = client.create_namespace("second").await.unwrap();
@@ -52,7 +52,7 @@ async fn namespaces_and_vaults_are_made_found_and_kept_apart() {
         }
         let page = client.list_entities(*namespace, opts).await.unwrap();
         let keys: Vec<&str> = page.items.iter().map(|entity| entity.key.as_str()).collect();
-        assert_eq!(keys, [format!("own/{number}")], "another vault shows through");
+        assert_eq!(keys, [format!("own/{number}")], "keys leaked from another vault");
     }
     vaults_are_reported(&client, &places).await;
 }
@@ -78,7 +78,7 @@ async fn vaults_are_reported(client: &LedgerClient, places: &[(i64, Option<i64>)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_nobody_made_is_not_found_and_health_is_reported() {
+async fn missing_vault_is_not_found_and_health_is_reported() {
     let world = World::make("health", &[]).await;
     let client = world.client(2, "client").await;
     let vault = world.vault(&client).await;
@@ -100,7 +100,7 @@ async fn what_nobody_made_is_not_found_and_health_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_vault_of_a_chosen_id_is_made_by_its_first_write() {
+async fn vault_with_chosen_id_is_created_by_first_write() {
     const CHOSEN: i64 = 4_711;
     let world = World::make("chosen", &[("LEDGER_AUTO_CREATE_VAULTS", "true")]).await;
     let client = world.client(0, "engine").await;

@@ -11,7 +11,7 @@ use inferadb_ledger_sdk::Operation;
 
 use super::fixture::{World, config};
 
-/// A vault that nobody has created.
+/// A vault that does not exist yet.
 const CHOSEN: i64 = 1_234_567;
 const ITEMS: u32 = 12_000;
 /// The largest page that the backend requests; it ignores the token for the next one.
@@ -38,7 +38,7 @@ async fn range(backend: &LedgerBackend, range: impl RangeBounds<Vec<u8>> + Send)
     found.into_iter().map(|pair| pair.key.to_vec()).collect()
 }
 
-/// Writes one block besides the backend's and returns its height, so that the blocks between two can be counted.
+/// Writes a marker block and returns its height, so that the blocks between two markers can be counted.
 async fn block(backend: &LedgerBackend) -> u64 {
     let (namespace, vault) = (backend.namespace_id(), backend.vault_id());
     let delete = vec![Operation::delete_entity("nothing")];
@@ -91,7 +91,7 @@ async fn a_transaction_is_all_or_nothing(backend: &LedgerBackend) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_backend_keeps_bytes_ranges_transactions_and_times() {
+async fn backend_supports_binary_keys_ranges_transactions_and_ttl() {
     let world = world("backend").await;
     for node in 0..3 {
         let backend = backend(&world, node, CHOSEN + node as i64).await;
@@ -106,13 +106,13 @@ async fn the_backend_keeps_bytes_ranges_transactions_and_times() {
         assert_eq!(backend.get(b"ends").await.unwrap(), None);
         assert_eq!(range(&backend, b"e".to_vec()..b"m".to_vec()).await, [b"lives".to_vec()]);
         let beside = super::storage::backend(&world, node, CHOSEN + 10 + node as i64).await;
-        assert_eq!(beside.get(b"lives").await.unwrap(), None, "another vault shows through");
+        assert_eq!(beside.get(b"lives").await.unwrap(), None, "keys leaked from another vault");
         assert_eq!(range(&beside, ..).await, [[0_u8; 0]; 0]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_ranges_come_in_one_page_and_are_cleared_in_one_write() {
+async fn backend_reads_one_page_and_clears_range_in_one_write() {
     let world = world("ranges").await;
     let backend = backend(&world, 1, CHOSEN).await;
     let key = |number: u32| number.to_be_bytes().to_vec();
@@ -140,7 +140,7 @@ async fn large_ranges_come_in_one_page_and_are_cleared_in_one_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn signing_keys_are_kept_in_their_namespace() {
+async fn signing_keys_are_stored_per_namespace() {
     let world = world("keys").await;
     let backend = backend(&world, 2, CHOSEN).await;
     let store = LedgerSigningKeyStore::new(backend.client_arc());

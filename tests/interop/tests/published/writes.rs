@@ -104,7 +104,7 @@ async fn batch_reads_keep_the_order_of_their_keys(vault: &Vault) {
     let (client, place) = (&vault.client, (vault.namespace, vault.vault));
     let read = client.batch_read_consistent(place.0, place.1, keys.clone()).await.unwrap();
     assert_eq!(read, expected);
-    // The same client wrote it through the same node. The read does not wait: any replica may answer.
+    // An eventual read may be served by a lagging replica, so check only the number of results.
     let eventual = client.batch_read(place.0, place.1, keys.clone()).await.unwrap();
     assert_eq!(eventual.len(), expected.len());
     let too_many = client.batch_read(place.0, place.1, keys.iter().chain(&keys[..1])).await;
@@ -151,7 +151,7 @@ async fn an_entity_past_its_time_is_absent(vault: &Vault) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_conditions_and_reads_mean_what_the_sdk_says() {
+async fn writes_conditions_and_reads_follow_sdk_semantics() {
     let world = World::make("writes", &[]).await;
     for node in 0..3 {
         let client = world.client(node, &format!("writer-{node}")).await;
@@ -189,7 +189,7 @@ async fn add(vault: &Vault, times: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sixty_four_writers_lose_no_update() {
+async fn concurrent_conditional_writes_lose_no_update() {
     const WRITERS: usize = 64;
     const TIMES: usize = 3;
     let world = World::make("sum", &[]).await;

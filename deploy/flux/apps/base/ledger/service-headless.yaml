@@ -9,7 +9,7 @@ metadata:
     app.kubernetes.io/part-of: inferadb
 spec:
   clusterIP: None
-  # Founders must find each other before any of them can be ready.
+  # The initial members must resolve each other before any of them can become ready.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: inferadb-ledger

@@ -13,7 +13,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: inferadb-ledger
-  # A cluster is founded by all its founders together; one after the other would wait forever.
+  # Bootstrap needs all initial members at once; starting them in order would deadlock.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -39,10 +39,10 @@ spec:
     spec:
       serviceAccountName: inferadb-ledger
       automountServiceAccountToken: false
-      # The variables that Kubernetes makes for services called ledger look like settings.
+      # The variables that Kubernetes generates for a service named ledger would look like settings.
       enableServiceLinks: false
-      # LEDGER_STOP_WAIT_S, and two minutes for moving leaders away, flushing and closing the store. A pod that restarts
-      # while all others are there ends within seconds; only pods that shards still need stay for longer.
+      # LEDGER_STOP_WAIT_S plus two minutes to transfer leadership, flush and close the store. A pod that restarts
+      # while all others are up exits within seconds; only pods that shards still need take longer.
       terminationGracePeriodSeconds: 3720
       securityContext:
         runAsNonRoot: true
@@ -72,8 +72,8 @@ spec:
         - name: ledger
           image: inferadb/ledger:v0.1.0
           args: ["serve"]
-          # The node takes its name from the ordinal in its host name, and its address and its peers from the name that
-          # the pod has behind the headless service. So a namePrefix or another namespace needs no change here.
+          # The node derives its name from the ordinal in its host name, and its address and peers from the pod's DNS
+          # name in the headless service. A namePrefix or another namespace therefore needs no change here.
           env:
             - name: LEDGER_LISTEN_ADDR
               value: 0.0.0.0:50051
@@ -106,7 +106,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-            # A process that hangs does not react to being asked: it is not given the pod's hour.
+            # A hung process ignores SIGTERM, so it does not get the pod's one-hour grace period.
             terminationGracePeriodSeconds: 120
           readinessProbe:
             httpGet:
