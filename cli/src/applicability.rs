@@ -5,7 +5,7 @@
 //! options to each step of a task: connection options with an offline command, and trust options with `put` and
 //! `delete`. Values from the environment are defaults for whichever commands use them, and are never reported.
 //!
-//! A command that is in no list below contacts the cluster, verifies nothing and writes no transaction.
+//! A command that is in none of the lists below contacts the cluster, verifies nothing and writes no transaction.
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -28,13 +28,13 @@ const VERIFYING: &[&str] = &[
     "snapshot restore",
     "verify",
 ];
-/// Commands that check a file against trust that must exist already.
+/// Commands that verify a file against an existing trust bundle.
 const CHECKING_FILES: &[&str] = &["verify", "snapshot verify", "snapshot restore"];
 /// Commands that write one transaction.
 const WRITING: &[&str] = &["put", "delete"];
-/// Commands that read a file of a cluster without contacting it.
+/// Commands that read a cluster's files without contacting the cluster.
 const OFFLINE: &[&str] = &["verify", "snapshot verify", "trust show"];
-/// Commands that have nothing to do with an existing cluster.
+/// Commands that do not use an existing cluster.
 const STANDALONE: &[&str] = &["demo", "completions", "certs dev"];
 
 const TRUST: &[&str] = &["trust", "trust_on_first_use"];
@@ -43,14 +43,14 @@ const CONNECTION: &[&str] = &["addresses", "tls_dir", "deadline"];
 /// An option on the command line that has no effect.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unused {
-    /// Its ID in clap.
+    /// The option's clap ID.
     pub(crate) id: &'static str,
     pub(crate) reason: &'static str,
 }
 
 /// A parsed command line.
 pub(crate) struct Invocation<'a> {
-    /// The names of the command and its groups, such as `vault create`.
+    /// Full name of the command, such as `vault create`.
     pub(crate) command: &'a str,
     /// The matches of that command, which include the global options.
     pub(crate) matches: &'a ArgMatches,
@@ -82,7 +82,7 @@ impl Invocation<'_> {
     }
 
     fn global_option(&self) -> Option<Unused> {
-        let (standalone, reason) = (self.is(STANDALONE), "it uses no existing cluster");
+        let (standalone, reason) = (self.is(STANDALONE), "it does not use an existing cluster");
         let accepts_trust = self.verifies() || self.is(WRITING);
         let writes =
             self.is(WRITING) || self.command == "workload run" || self.is_given("in_place");
@@ -92,8 +92,8 @@ impl Invocation<'_> {
             self.unused_if(standalone, CONNECTION, reason),
             self.unused_if(standalone, &["state_dir"], reason),
             self.unused_if(!accepts_trust, TRUST, "its result is not verified"),
-            self.unused_if(self.is(CHECKING_FILES), first_use, "it pins no keys; give --trust"),
-            self.unused_if(self.is_given("trust"), first_use, "--trust names the keys"),
+            self.unused_if(self.is(CHECKING_FILES), first_use, "it does not pin keys; use --trust"),
+            self.unused_if(self.is_given("trust"), first_use, "--trust already specifies the keys"),
             self.unused_if(!writes, &["client_id"], "it writes no transaction under that ID"),
             self.unused_if(has_one_format, &["output"], "it has one output format"),
         ];
@@ -106,7 +106,7 @@ impl Invocation<'_> {
         let follows = self.command == "audit" && self.is_given("follow");
         let uses_socket = self.is_given("data_dir");
         let rules = [
-            self.unused_if(lists_all, &["vault"], "it needs --namespace"),
+            self.unused_if(lists_all, &["vault"], "it requires --namespace"),
             self.unused_if(follows && wants_table, &["output"], "--follow prints JSON"),
             self.unused_if(uses_socket, &["addresses", "tls_dir"], "--data-dir uses a socket"),
         ];
@@ -118,9 +118,9 @@ impl Invocation<'_> {
         let has_batches = ["batch", "relationship"].contains(&operation);
         let names_vaults = self.is_given("vaults");
         let rules = [
-            self.unused_if(!has_batches, &["batch"], "it needs --op batch or relationship"),
+            self.unused_if(!has_batches, &["batch"], "it requires --op batch or relationship"),
             self.unused_if(operation == "relationship", &["value_bytes"], "--op writes no values"),
-            self.unused_if(names_vaults, &["namespace", "vault_count"], "--vaults names them"),
+            self.unused_if(names_vaults, &["namespace", "vault_count"], "--vaults overrides it"),
         ];
         rules.into_iter().flatten().next()
     }

@@ -1,12 +1,13 @@
-//! The snapshot of a cluster in one file: a gzipped tar with the chains of its vaults and the proofs of each.
+//! Backup archive format: a gzipped tar file with the block chain and proofs of each vault.
 //!
-//! Owns the names and the order of its parts, and the manifest. A reader believes nothing in it but the trust bundle:
-//! whatever else it holds is signed by a majority of the cluster, directly or through hashes. Must never depend on the
-//! network.
+//! This module defines the names and order of the archive's entries, and the manifest. A reader trusts only the trust
+//! bundle: everything else is signed by a quorum of the cluster, directly or through hashes. Reading and writing an
+//! archive never requires the network.
 //!
-//! `snapshot.json`, `trust.bundle`, `cluster.proof`; for each vault `place.proof` unless it is `_system`, `tip.proof`,
-//! and its blocks in files of some MiB, each as in `ledger_proof::saved_block`; at last `manifest.json`. An empty file
-//! `deleted` in place of further blocks says that the vault was deleted meanwhile: what is there of it does not count.
+//! The entries are `snapshot.json`, `trust.bundle` and `cluster.proof`; then, for each vault, `place.proof` (except for
+//! `_system`), `tip.proof`, and its blocks in chunks of a few MiB, encoded as in `ledger_proof::saved_block`; and
+//! finally `manifest.json`. An empty `deleted` entry in place of further chunks marks a vault that was deleted during
+//! the backup. Readers ignore its partial data.
 
 mod content;
 mod lineage;
@@ -21,65 +22,65 @@ pub(crate) use content::{Content, Item, operation};
 pub(crate) use read::{Fault, Part, Snapshot, cluster_keys, place_keys, place_of, read};
 pub(crate) use write::SnapshotWriter;
 
-/// The version of the format that is written, and the only one that is read.
+/// Archive format version. No other version is read or written.
 pub(crate) const FORMAT: u32 = 1;
-/// The first file: what this is.
+/// First entry: format version and creation time.
 const HEAD: &str = "snapshot.json";
-/// Whose signatures count for everything else.
+/// The trust bundle that all other entries are verified against.
 const BUNDLE: &str = "trust.bundle";
-/// A proof of the cluster's own entity.
+/// Proof of the cluster entity in `_system`.
 const CLUSTER: &str = "cluster.proof";
-/// The last file: what was in the others.
+/// Last entry: a summary of all other entries.
 const MANIFEST: &str = "manifest.json";
-/// A file with blocks ends with the one that brings it to this many bytes.
+/// Target chunk size in bytes. A chunk ends with the block that reaches it.
 const CHUNK_BYTES: usize = 4 * 1024 * 1024;
-/// Largest file that is read from a snapshot, in bytes: a chunk, and one block that does not fit it.
+/// Maximum size of an entry in bytes: a full chunk plus one oversized block.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// The first file.
+/// Content of `snapshot.json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Head {
-    /// The version of the format.
+    /// Archive format version.
     pub(crate) format: u32,
-    /// When the snapshot was begun, Unix seconds.
+    /// Start time of the snapshot, in Unix seconds.
     pub(crate) created_at: u64,
 }
 
-/// What a snapshot holds.
+/// Summary of a snapshot's content, stored in `manifest.json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Manifest {
-    /// When the snapshot was begun, Unix seconds.
+    /// Start time of the snapshot, in Unix seconds.
     pub(crate) created_at: u64,
     pub(crate) cluster: String,
-    /// The domain in its signed checkpoints.
+    /// Cluster domain, as in its signed checkpoints.
     pub(crate) domain: String,
-    /// The lowest namespace ID that it had not used.
+    /// The cluster's next unused namespace ID.
     pub(crate) next_namespace: u64,
-    /// SHA-256 of the trust bundle, and of the proof of the cluster's own entity.
+    /// SHA-256 digests of the trust bundle and of the cluster entity's proof.
     pub(crate) proofs: [String; 2],
-    /// All vaults, or those that were asked for; `_system` first.
+    /// The vaults in the snapshot, starting with `_system`.
     pub(crate) vaults: Vec<VaultSummary>,
 }
 
-/// A vault of a snapshot.
+/// Manifest entry of a vault.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct VaultSummary {
-    /// Where it was.
+    /// Identity and settings of the vault.
     pub(crate) place: VaultPlace,
     pub(crate) blocks: u64,
-    /// Hash of the last one.
+    /// Hash of the last block.
     pub(crate) block_hash: String,
     pub(crate) state_root: String,
-    /// SHA-256 of its proofs, in their order.
+    /// SHA-256 digests of the vault's proofs, in archive order.
     pub(crate) proofs: Vec<String>,
-    /// The files with its blocks, in order.
+    /// The vault's chunks, in order.
     pub(crate) chunks: Vec<ChunkSummary>,
 }
 
-/// Where a vault was, and how it was kept.
+/// Identity and settings of a vault in the source cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct VaultPlace {
@@ -87,10 +88,10 @@ pub(crate) struct VaultPlace {
     /// The namespace's name; empty for `_system`.
     pub(crate) name: String,
     pub(crate) vault: u64,
-    /// How many of its newest blocks stay readable; 0 for all.
+    /// Number of most recent blocks that stay readable; 0 for all.
     pub(crate) retention_blocks: u64,
     pub(crate) log_epoch: u64,
-    /// The lowest vault ID that the namespace had not used.
+    /// The namespace's next unused vault ID.
     pub(crate) next_vault: u64,
 }
 
@@ -100,7 +101,7 @@ impl VaultPlace {
     }
 }
 
-/// A file with blocks.
+/// Manifest entry of a chunk of blocks.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ChunkSummary {
@@ -109,22 +110,22 @@ pub(crate) struct ChunkSummary {
     pub(crate) sha256: String,
 }
 
-/// The folder of a vault's files.
+/// Returns the archive directory of a vault.
 fn folder(vault: VaultRef) -> String {
     format!("vaults/{}/{}", vault.namespace, vault.vault)
 }
 
-/// The name of the file whose first block has this height.
+/// Returns the entry name of the chunk that starts at height `first`.
 fn chunk_name(vault: VaultRef, first: u64) -> String {
     format!("{}/{first:020}.blocks", folder(vault))
 }
 
-/// The name of the file that ends a vault which was deleted while it was written.
+/// Returns the name of the marker entry for a vault that was deleted during the backup.
 fn deleted_name(vault: VaultRef) -> String {
     format!("{}/deleted", folder(vault))
 }
 
-/// Compares the blocks of a vault with its signed checkpoint.
+/// Verifies the blocks of a vault against its signed checkpoint.
 #[derive(Debug)]
 pub(crate) struct Chain {
     vault: VaultRef,
@@ -134,7 +135,7 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    /// Begins before the first block.
+    /// Creates a verifier for a chain that starts at the genesis block.
     pub(crate) fn new(vault: VaultRef, signed: VerifiedCheckpoint) -> Chain {
         Chain { vault, signed, log: Frontier::new(), tip: None }
     }
@@ -148,13 +149,13 @@ impl Chain {
         self.signed.size
     }
 
-    /// Adds the next block. Errors: it is none of this vault, or does not follow the last one.
+    /// Appends the next block. Fails if it belongs to another vault or does not extend the chain.
     pub(crate) fn add(&mut self, block: &SavedBlock) -> Result<(), String> {
         let header = &block.header;
         let previous_hash = self.tip.map_or(Digest::ZERO, |(hash, _)| hash);
         let (height, vault) = (self.size(), self.vault);
         if (header.vault, header.height, header.previous_hash) != (vault, height, previous_hash) {
-            return Err(format!("vault {vault}: block {height} does not follow the one before"));
+            return Err(format!("vault {vault}: block {height} does not follow the previous block"));
         }
         let hash = header.block_hash();
         self.log.append(hash, |_, _, _| {});
@@ -162,13 +163,13 @@ impl Chain {
         Ok(())
     }
 
-    /// The last block's hash and header. Errors: these are not the blocks that a majority signed.
+    /// Returns the hash and header of the last block. Fails if the blocks do not match the signed checkpoint.
     pub(crate) fn finish(&self) -> Result<(Digest, BlockHeader), String> {
         match self.tip {
             Some(tip) if (self.size(), self.log.root()) == (self.signed.size, self.signed.root) => {
                 Ok(tip)
             }
-            _ => Err(format!("vault {}: its blocks are not those that were signed", self.vault)),
+            _ => Err(format!("vault {}: blocks do not match the signed checkpoint", self.vault)),
         }
     }
 }

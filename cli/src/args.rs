@@ -1,6 +1,6 @@
-//! The options that all commands have, or several. A command's own options are beside its function.
+//! Global and shared command-line options. Options of a single command are declared in that command's module.
 //!
-//! Declarations only; must never act.
+//! This module only declares options; it has no side effects.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,10 +26,10 @@ First steps:
 A FILE may be - for standard input or output, or a pipe. Output files are readable by their owner only, and never \
 replace an existing file without --overwrite.
 
-Exit codes: 0 it worked, 1 it failed or could not ask, 2 something was checked and is not believed, \
-3 and 4 as audit says, 10 the cluster is degraded, 11 some shard of it takes no writes, 64 the arguments make no sense.";
+Exit codes: 0 success, 1 error or no response, 2 verification failed, 3 audit unavailable, 4 audit incomplete, \
+10 cluster degraded, 11 a shard rejects writes, 64 invalid arguments.";
 
-/// Command-line client of a Ledger cluster: writes, verified reads, watches, load tests.
+/// Command-line client for Ledger: write data, read it with verified proofs, and operate the cluster.
 #[derive(Parser, Debug)]
 #[command(name = "ledger-cli", version, propagate_version = true, after_help = AFTER_HELP)]
 pub(crate) struct Arguments {
@@ -39,10 +39,10 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
 }
 
-/// Options of all commands. `applicability.rs` rejects them where they have no effect.
+/// Options that all commands accept. `applicability.rs` rejects them where they have no effect.
 #[derive(Args, Debug)]
 pub(crate) struct GlobalOptions {
-    /// Addresses of some nodes, host:port, separated by commas; the others are discovered.
+    /// Comma-separated node addresses (host:port). The remaining nodes are discovered.
     #[arg(
         long = "addresses",
         visible_alias = "endpoints",
@@ -54,7 +54,7 @@ pub(crate) struct GlobalOptions {
     )]
     pub(crate) addresses: Vec<String>,
 
-    /// Directory with ca.crt, which encrypts connections, and tls.crt and tls.key, which prove who you are.
+    /// TLS directory: ca.crt to verify servers, and tls.crt and tls.key for client authentication.
     #[arg(long = "tls", env = "LEDGER_TLS_DIR", value_name = "DIR", global = true)]
     pub(crate) tls_dir: Option<PathBuf>,
 
@@ -62,7 +62,7 @@ pub(crate) struct GlobalOptions {
     #[arg(long, short = 'o', env = "LEDGER_OUTPUT", value_enum, global = true)]
     pub(crate) output: Option<Format>,
 
-    /// Time limit of a call, retries included.
+    /// Timeout of each request, including retries.
     #[arg(
         long,
         env = "LEDGER_DEADLINE",
@@ -72,7 +72,7 @@ pub(crate) struct GlobalOptions {
     )]
     pub(crate) deadline: Duration,
 
-    /// Trust bundle file: the keys whose signatures count.
+    /// Trust bundle file with the public keys that signatures are verified against.
     #[arg(long, env = "LEDGER_TRUST", value_name = "FILE", global = true)]
     pub(crate) trust: Option<PathBuf>,
 
@@ -89,7 +89,7 @@ pub(crate) struct GlobalOptions {
     #[arg(long, env = "LEDGER_STATE_DIR", value_name = "DIR", global = true)]
     pub(crate) state_dir: Option<PathBuf>,
 
-    /// ID under which the cluster deduplicates this client's writes [default: random].
+    /// Client ID that the cluster uses to deduplicate writes [default: random].
     #[arg(long, env = "LEDGER_CLIENT_ID", global = true)]
     pub(crate) client_id: Option<String>,
 
@@ -103,39 +103,39 @@ pub(crate) struct GlobalOptions {
 }
 
 impl GlobalOptions {
-    /// Output format of the commands for people.
+    /// Returns the output format, which defaults to a table.
     pub(crate) fn format(&self) -> Format {
         self.output.unwrap_or_default()
     }
 }
 
-/// For commands without options of their own.
+/// Placeholder for commands without options.
 #[derive(Args, Debug)]
 pub(crate) struct NoOptions {}
 
 /// The vault that a command uses.
 #[derive(Args, Debug)]
 pub(crate) struct VaultChoice {
-    /// The namespace, by number or name; id:9 or name:9 if 9 could be either.
+    /// Namespace ID or name. Write id:9 or name:9 to disambiguate.
     #[arg(long, short = 'n', env = "LEDGER_NAMESPACE")]
     pub(crate) namespace: String,
-    /// The vault; 0 holds the namespace's own entities.
+    /// Vault ID. Vault 0 holds the namespace-level entities.
     #[arg(long, short = 'v', env = "LEDGER_VAULT", default_value_t = 0)]
     pub(crate) vault: u64,
 }
 
-/// For commands that ask before they do what cannot be undone.
+/// Confirmation option of irreversible commands.
 #[derive(Args, Debug)]
 pub(crate) struct YesOption {
-    /// Do not ask for confirmation; required without a terminal.
+    /// Skip the confirmation prompt. Required when there is no terminal.
     #[arg(long)]
     pub(crate) yes: bool,
 }
 
-/// For commands whose output file is regenerated from time to time.
+/// Overwrite option of commands whose output file is regenerated periodically.
 #[derive(Args, Debug)]
 pub(crate) struct OverwriteOption {
-    /// Replace the file if it exists.
+    /// Overwrite the output file if it exists.
     #[arg(long)]
     overwrite: bool,
 }
@@ -149,13 +149,13 @@ impl OverwriteOption {
 /// A relationship given in parts, for resources that contain `#`.
 #[derive(Args, Debug)]
 pub(crate) struct RelationshipParts {
-    /// Resource of one relationship given in parts.
+    /// Resource of a relationship that is given as --resource, --relation and --subject.
     #[arg(long, requires = "relation", requires = "subject")]
     pub(crate) resource: Option<String>,
-    /// Its relation.
+    /// Relation of the relationship.
     #[arg(long, requires = "resource")]
     pub(crate) relation: Option<String>,
-    /// Its subject.
+    /// Subject of the relationship.
     #[arg(long, requires = "resource")]
     pub(crate) subject: Option<String>,
 }
@@ -178,12 +178,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn declarations_hold_together() {
+    fn clap_declarations_are_consistent() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn an_interval_is_for_those_who_follow() {
+    fn audit_interval_requires_follow() {
         let parse = |line: &str| Arguments::try_parse_from(line.split(' '));
         assert!(parse("ledger-cli audit -n 1 -v 2 --follow --interval 5s").is_ok());
         assert!(parse("ledger-cli audit -n 1 -v 2 --interval 5s").is_err());
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn where_to_remove_is_said_and_said_once() {
+    fn remove_expired_requires_exactly_one_scope() {
         let parse = |line: &str| Arguments::try_parse_from(line.split(' '));
         for good in ["--all", "-n 1", "-n acme -v 0"] {
             assert!(parse(&format!("ledger-cli remove-expired {good}")).is_ok(), "{good}");
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relationship_may_hold_a_number_sign_when_given_in_parts() {
+    fn relationship_parts_allow_number_sign() {
         let line =
             "ledger-cli get -n 1 -v 2 --resource file:/a#b --relation owner --subject user:x";
         let arguments = Arguments::try_parse_from(line.split(' ')).unwrap();

@@ -1,4 +1,4 @@
-//! Import and export files: formats, reading in chunks, and the progress of an unfinished transfer.
+//! Bulk import and export: file formats, chunked reading, and progress files for resuming a transfer.
 
 pub(crate) mod chunks;
 pub(crate) mod csv;
@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use crate::failure::Failure;
 use crate::files;
 
-/// Largest progress file that is read, in bytes.
+/// Maximum size of a progress file, in bytes.
 const PROGRESS_BYTES_MAX: u64 = 64 * 1024;
 
 /// File format of items.
@@ -23,12 +23,12 @@ const PROGRESS_BYTES_MAX: u64 = 64 * 1024;
 pub(crate) enum FileFormat {
     /// One JSON object per line: {"key", "value" or "value_hex", "expires_at"} or {"resource", "relation", "subject"}.
     Jsonl,
-    /// Relationships: resource,relation,subject with quotes where needed, below a heading with these names.
+    /// Relationships only: a resource,relation,subject header, then one row each, quoted where needed.
     Csv,
 }
 
-/// The format as given, or by the file's extension. A stream defaults to JSON lines, so that `export -` can be piped into
-/// `import -`. Errors: a regular file has no known extension.
+/// Returns the given format, or infers it from the file extension. A stream defaults to JSON lines, so that `export -`
+/// can be piped into `import -`. Fails if a regular file has no known extension.
 pub(crate) fn format_of(
     given: Option<FileFormat>,
     path: &Path,
@@ -40,11 +40,10 @@ pub(crate) fn format_of(
         _ => None,
     };
     let format = given.or_else(by_name).or(is_stream.then_some(FileFormat::Jsonl));
-    format.ok_or_else(|| Failure::failed("give --format: the file's name does not tell"))
+    format.ok_or_else(|| Failure::failed("cannot infer the format from the file name; specify --format"))
 }
 
-/// Reads the small file that records the progress of a transfer; `None` if there is none. Errors: it cannot be read, or
-/// this tool did not write it.
+/// Reads the progress file of a transfer, or returns `None` if there is none. Fails if it is unreadable or malformed.
 pub(crate) fn load_progress<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Failure> {
     let bytes = match files::read(path, PROGRESS_BYTES_MAX) {
         Ok(bytes) => bytes,
@@ -55,7 +54,7 @@ pub(crate) fn load_progress<T: DeserializeOwned>(path: &Path) -> Result<Option<T
     read.map(Some).map_err(|error| Failure::failed(format!("{}: {error}", path.display())))
 }
 
-/// Writes it. It is complete or absent, whenever the process ends.
+/// Writes the progress file atomically.
 pub(crate) fn save_progress<T: Serialize>(
     path: &Path,
     progress: &T,
@@ -65,7 +64,7 @@ pub(crate) fn save_progress<T: Serialize>(
     files::write(path, format!("{json}\n").as_bytes(), if_exists)
 }
 
-/// Removes it, if there is one, when the transfer is done.
+/// Removes the progress file, if any, after the transfer has completed.
 pub(crate) fn remove_progress(path: &Path) -> Result<(), Failure> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Failure::file(path, &error)),

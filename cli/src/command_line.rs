@@ -1,5 +1,5 @@
-//! Parses a command line without executing it: clap's rules, then those of `applicability.rs`. Tests check
-//! documents and examples with it.
+//! Parses a command line without executing it, applying clap's rules and then those of `applicability.rs`. Tests use it
+//! to check the commands in documents and examples.
 
 use std::ffi::OsString;
 
@@ -11,26 +11,26 @@ use crate::applicability::{Invocation, Unused};
 use crate::args::Arguments;
 use crate::grpcurl;
 
-/// Why the words of a line are no command.
+/// Error for an invalid command line.
 #[derive(Debug, Error)]
 #[error("{message}")]
 pub struct LineError {
     message: String,
-    /// Something required is missing, and everything that is there is valid.
+    /// True if a required argument is missing, but all given arguments are valid.
     pub is_incomplete: bool,
 }
 
 /// A valid command line.
 pub(crate) struct CommandLine {
-    /// The names of the command and its groups, such as `vault create`.
+    /// Full name of the command, such as `vault create`.
     command: String,
     pub(crate) arguments: Arguments,
-    /// About options that have no effect and do no harm.
+    /// Warnings about harmless options that have no effect.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Parses the words of a line, the program's name first, exactly as the program would. Returns the names of the command
-/// and its groups, such as `vault create`; nothing for `grpcurl`, which has only one.
+/// Parses a command line, starting with the binary name, exactly as the binary would. Returns the full name of the
+/// command, such as `vault create`, or an empty string for `grpcurl`, which has no subcommands.
 pub fn command_of(words: &[String]) -> Result<String, LineError> {
     if words.first().is_some_and(|name| name == grpcurl::NAME) {
         return match grpcurl::refusal(&words[1..]) {
@@ -50,7 +50,7 @@ pub fn command_of(words: &[String]) -> Result<String, LineError> {
     })
 }
 
-/// Parses the words of `ledger-cli`, the program's name first.
+/// Parses the arguments of `ledger-cli`, starting with the binary name.
 pub(crate) fn parse(words: impl Iterator<Item = OsString>) -> Result<CommandLine, clap::Error> {
     let mut root = Arguments::command();
     let all = root.try_get_matches_from_mut(words)?;

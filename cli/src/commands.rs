@@ -1,6 +1,6 @@
-//! The table of commands. Each command is a file: its options, and the function that executes it.
+//! The command table. Each command has a module with its options and its handler.
 
-/// Declares commands, each with its help, its examples, its options and its function.
+/// Declares commands with their help text, examples, options and handler.
 macro_rules! commands {
     ($table:ident {
         $(
@@ -84,94 +84,98 @@ commands! {
             "ledger-cli delete -n acme -v 1 --key colour",
         ]
         Delete(put::DeleteOptions) => put::delete,
-        /// Read and verify the proof of the answer.
+        /// Read entities or relationships, and verify the proof.
         [
             "ledger-cli get -n acme -v 1 --key colour --trust-on-first-use",
             "ledger-cli get -n acme -v 1 document:7#viewer@user:alice",
         ]
         Get(get::GetOptions) => get::run,
-        /// List entities, relationships or resources, and verify that none is missing.
+        /// List entities, relationships or resources, and verify that the list is complete.
         ///
-        /// Without a word: the namespaces and their vaults, or everything in the vault that is given.
+        /// Without a subcommand, lists all namespaces and their vaults, or the whole content of the given vault.
         [
             "ledger-cli list",
             "ledger-cli list -n acme -v 1",
             "ledger-cli list relationships -n acme -v 1 --subject user:alice",
         ]
         List(list::ListArguments) => list::run,
-        /// Import a file of entities and relationships into a vault. After an interruption, the same command resumes.
+        /// Import entities and relationships from a file into a vault. Rerun the command to resume after an
+        /// interruption.
         ["ledger-cli import grants.csv -n acme -v 1"]
         Import(import::ImportOptions) => import::run,
-        /// Export everything in a vault at one height to a file. After an interruption, the same command resumes.
+        /// Export the content of a vault at one block height to a file. Rerun the command to resume after an
+        /// interruption.
         ["ledger-cli export everything.jsonl -n acme -v 1"]
         Export(export::ExportOptions) => export::run,
-        /// Show the versions of an entity or a relationship, each verified.
+        /// Show the verified version history of an entity or a relationship.
         [
             "ledger-cli history -n acme -v 1 --key colour",
             "ledger-cli history -n acme -v 1 document:7#viewer@user:alice",
         ]
         History(history::HistoryOptions) => history::run,
-        /// Show a transaction of a block, and verify that the block contains it.
+        /// Show a transaction, and verify its inclusion in a block.
         ["ledger-cli receipt -n acme -v 1 --height 12 --index 0 --save-proof write.proof"]
         Receipt(receipt::ReceiptOptions) => receipt::run,
-        /// Verify that a vault's log only grew since the last check, and show its newest checkpoint.
+        /// Show a vault's latest signed checkpoint, and verify that it is consistent with the previously stored one.
         ["ledger-cli checkpoint -n acme -v 1"]
         Checkpoint(checkpoint::CheckpointOptions) => checkpoint::run,
-        /// Show every block of a vault from a height on, or its changes, then each new one.
+        /// Stream the blocks of a vault, or its changed keys, optionally starting at a past height.
         [
             "ledger-cli watch -n acme -v 1 --from 1",
             "ledger-cli watch -n acme -v 1 --changes --resource document:7",
         ]
         Watch(watch::WatchOptions) => watch::run,
-        /// Verify a saved proof, offline.
+        /// Verify a saved proof offline.
         ["ledger-cli verify write.proof --trust cluster.trust"]
         Verify(verify::VerifyOptions) => verify::run,
-        /// Replay a vault from its first block and compare it with its signatures and all its replicas.
+        /// Replay a vault from its genesis block, and compare the result with the signed checkpoint and all replicas.
         ///
-        /// Exit codes: 0 verified, 2 something contradicts the signed history, 3 not available, 4 the chain is valid but
-        /// something could not be checked.
+        /// Exit codes: 0 verified, 2 the data contradicts the signed history, 3 unavailable, 4 the chain is valid but
+        /// some checks could not be completed.
         ["ledger-cli audit -n acme -v 1 --trust cluster.trust"]
         Audit(audit::AuditOptions) => audit::run,
-        /// Trust bundles: the keys whose signatures count.
+        /// Export and inspect trust bundles, which list the public keys that signatures are verified against.
         #[command(subcommand)]
         Trust(trust::TrustCommand) => trust::TrustCommand::run,
-        /// Say whether the cluster is healthy, what is not, and what may be stopped.
+        /// Show cluster health, any problems, and which nodes are safe to stop.
         ///
-        /// Exit codes: 0 healthy, 1 no node answers, 10 degraded, 11 some shard has no majority and takes no writes.
+        /// Exit codes: 0 healthy, 1 no node responds, 10 degraded, 11 a shard has lost its quorum and rejects writes.
         [
             "ledger-admin cluster-status",
             "ledger-admin cluster-status --wait-healthy 5m",
         ]
         ClusterStatus(cluster_status::ClusterStatusOptions) => cluster_status::run,
-        /// Show how many log entries each replica lacks, also on nodes that are down.
+        /// Show the replication lag of each replica in log entries, including replicas on unreachable nodes.
         ["ledger-admin lag-report --min 10"]
         LagReport(lag_report::LagReportOptions) => lag_report::run,
-        /// Say whether the replicas of a vault agree, and which nodes serve it.
+        /// Show whether the replicas of a vault agree, and which nodes serve it.
         ["ledger-admin vault-status --namespace acme --vault 1"]
         VaultStatus(crate::args::VaultChoice) => vault_status::run,
-        /// Give a vault that is in quarantine on a node the state of the others. Nodes try it twice by themselves.
+        /// Rebuild a quarantined replica of a vault from healthy replicas. Nodes attempt this twice automatically.
         ///
-        /// Exit codes: 0 no node has another history, 1 no node answers, 10 a node is silent or could not be repaired.
+        /// Exit codes: 0 no replica has diverged, 1 no node responds, 10 a node is unresponsive or could not be
+        /// repaired.
         [
             "ledger-admin recover-vault --namespace acme --vault 1",
             "ledger-admin recover-vault --namespace acme --vault 1 --node 2 --force",
         ]
         RecoverVault(recover_vault::RecoverVaultOptions) => recover_vault::run,
-        /// Go on without nodes that are lost for good, in shards that lost their majority with them.
+        /// Recover shards that lost their quorum, by removing permanently lost nodes.
         ///
-        /// What only these nodes had is lost. Without --confirm nothing changes.
+        /// Writes that were stored only on those nodes are lost. Without --confirm, this is a dry run.
         [
             "ledger-admin recover-quorum --lost 1,2",
             "ledger-admin recover-quorum --lost 1,2 --confirm 746571e0b6c1d2f3a4b5c6d7e8f90a1b",
         ]
         RecoverQuorum(recover_quorum::RecoverQuorumOptions) => recover_quorum::run,
-        /// Who may do what, and whether that counts.
+        /// Manage roles and enable or disable authorization.
         #[command(subcommand)]
         Access(access::AccessCommand) => access::AccessCommand::run,
-        /// Certificates for development.
+        /// Generate TLS certificates for development.
         #[command(subcommand)]
         Certs(certs::CertsCommand) => certs::CertsCommand::run,
-        /// Make a node transfer its leadership to others. It does not lead again for five minutes if others can.
+        /// Transfer leadership away from a node. The node avoids leadership for five minutes if another voter is
+        /// available.
         #[command(name = "stepdown")]
         [
             "ledger-admin stepdown --node 1",
@@ -184,28 +188,29 @@ commands! {
             "ledger-admin logs --since 10m --node 2 --level warn --filter snapshot -f",
         ]
         Logs(logs::LogsOptions) => logs::run,
-        /// Write status, metrics, logs and settings of all nodes to one file. It contains no data and no secrets.
+        /// Collect the status, metrics, logs and settings of all nodes in one archive. It contains no user data or
+        /// secrets.
         ["ledger-admin debug-bundle debug.tar.gz"]
         DebugBundle(debug_bundle::DebugBundleOptions) => debug_bundle::run,
-        /// Nodes and shards, with every number that they report.
+        /// Show the detailed status of nodes and shards.
         ["ledger-cli status --groups"]
         Status(status::StatusOptions) => status::run,
-        /// The cluster's members and its feature level.
+        /// Show cluster membership, and manage the feature level and cluster-wide settings.
         #[command(subcommand)]
         Cluster(cluster::ClusterCommand) => cluster::ClusterCommand::run,
-        /// Nodes: their load, and taking them out of use.
+        /// List, drain and decommission nodes.
         #[command(subcommand)]
         Node(node::NodeCommand) => node::NodeCommand::run,
-        /// Shards: their nodes and load, and making, splitting and removing them.
+        /// List, add, split and remove shards.
         #[command(subcommand)]
         Shard(shard::ShardCommand) => shard::ShardCommand::run,
-        /// Namespaces.
+        /// Create, list and delete namespaces.
         #[command(subcommand)]
         Namespace(namespace::NamespaceCommand) => namespace::NamespaceCommand::run,
-        /// Vaults.
+        /// Create, list, check, move and delete vaults.
         #[command(subcommand)]
         Vault(vault::VaultCommand) => vault::VaultCommand::run,
-        /// Backups: create, verify and restore snapshots of the cluster.
+        /// Create, verify and restore backups (cluster snapshots).
         #[command(subcommand)]
         Snapshot(snapshot::SnapshotCommand) => snapshot::SnapshotCommand::run,
         /// Remove expired entities now instead of waiting for the background removal.
@@ -215,10 +220,10 @@ commands! {
             "ledger-cli remove-expired --all",
         ]
         RemoveExpired(remove_expired::RemoveExpiredOptions) => remove_expired::run,
-        /// Load tests.
+        /// Run load tests.
         #[command(subcommand)]
         Workload(workload::WorkloadCommand) => workload::WorkloadCommand::run,
-        /// Print a script that completes commands and options in a shell.
+        /// Print a shell completion script.
         ///
         /// For bash, add to ~/.bashrc: source <(ledger-cli completions bash)
         [
@@ -226,13 +231,14 @@ commands! {
             "ledger-admin completions zsh",
         ]
         Completions(completions::CompletionsOptions) => completions::run,
-        /// Start three nodes here, load real data, prove it, kill a leader and compare the replicas.
+        /// Run a demo: start three local nodes, load data, verify proofs, kill a leader and compare the replicas.
         ["ledger-cli demo --keep"]
         Demo(demo::DemoOptions) => demo::run,
     }
 }
 
-/// What the help of a command ends with. `tests/tool/first_hour.rs` checks that every command has one, and parses them.
+/// Formats the examples at the end of a command's help. `tests/tool/first_hour.rs` checks that every command has an
+/// example and that it parses.
 fn examples(lines: &[&str]) -> String {
     let title = if lines.len() == 1 { "Example:" } else { "Examples:" };
     format!("{title}\n  {}", lines.join("\n  "))

@@ -1,4 +1,4 @@
-//! Failures of commands and their exit codes.
+//! Command errors and their exit codes.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -12,9 +12,9 @@ use crate::program_name;
 use crate::replicas::ReplicaError;
 use crate::stdio::PIPE_CLOSED;
 
-/// Exit code for a command that failed or got no answer.
+/// Exit code for a command that failed or got no response.
 const FAILED: u8 = 1;
-/// Exit code for an answer or a file that failed verification.
+/// Exit code for a response or a file that failed verification.
 const REFUSED: u8 = 2;
 /// Exit code for an audit without a checkpoint or a complete chain.
 const UNAVAILABLE: u8 = 3;
@@ -34,7 +34,7 @@ impl Failure {
         Failure { message: message.into(), exit_code: FAILED }
     }
 
-    /// The command's output says already what is wrong.
+    /// A failure without a message, because the command's output already describes the problem.
     pub(crate) fn reported(exit_code: u8) -> Failure {
         Failure { message: String::new(), exit_code }
     }
@@ -48,12 +48,12 @@ impl Failure {
         Failure { message: format!("VERIFICATION REFUSED: {message}"), exit_code: REFUSED }
     }
 
-    /// An audit was not possible; that says nothing about the vault.
+    /// The audit could not run. This says nothing about the vault's integrity.
     pub(crate) fn unavailable(message: impl fmt::Display) -> Failure {
         Failure { message: format!("AUDIT UNAVAILABLE: {message}"), exit_code: UNAVAILABLE }
     }
 
-    /// An audit could not check everything.
+    /// The audit could not complete all checks.
     pub(crate) fn incomplete(message: impl fmt::Display) -> Failure {
         Failure { message: format!("AUDIT INCOMPLETE: {message}"), exit_code: INCOMPLETE }
     }
@@ -62,7 +62,7 @@ impl Failure {
         Failure::failed(format!("{what}: {error}"))
     }
 
-    /// A file could not be used. A pipe without a reader ends the command quietly, as SIGPIPE would.
+    /// An I/O error on a file. A broken pipe exits quietly, as SIGPIPE would.
     pub(crate) fn file(path: &Path, error: &std::io::Error) -> Failure {
         if error.kind() == ErrorKind::BrokenPipe {
             return Failure::reported(PIPE_CLOSED);
@@ -91,9 +91,9 @@ impl From<ClientError> for Failure {
             return Failure::refused(&error);
         }
         if let ClientError::Config(what) = &error
-            && what.ends_with("is no address")
+            && what.starts_with("invalid address")
         {
-            return Failure::usage(format!("{what}: write HOST:PORT"));
+            return Failure::usage(format!("{what}: expected HOST:PORT"));
         }
         if let Some(message) = with_advice(&error) {
             return Failure::failed(message);
@@ -126,42 +126,42 @@ impl From<ReplicaError> for Failure {
     }
 }
 
-/// What to try after an error that the user can do something about.
+/// Returns a hint for errors that the user can act on.
 fn next_step(error: &ClientError) -> Option<&'static str> {
     match unreachable(error) {
-        // Nobody has said where the cluster is.
+        // Probably the default address, so the user has not configured a cluster.
         Some(address) if address.starts_with("127.0.0.1:") => {
             return Some(
-                "--addresses names nodes that run, HOST:PORT; `demo --keep` starts some here",
+                "set --addresses to the HOST:PORT of running nodes, or start a local cluster with `demo --keep`",
             );
         }
-        Some(_) => return Some("--addresses names nodes that run, HOST:PORT"),
+        Some(_) => return Some("set --addresses to the HOST:PORT of running nodes"),
         None => {}
     }
     match (error, error.reason()) {
         (ClientError::DeadlineExceeded { .. }, _)
         | (_, Some(Reason::NoLeader | Reason::NoQuorum)) => {
-            Some("`cluster-status` says which nodes and shards work")
+            Some("`cluster-status` shows the health of nodes and shards")
         }
         (_, Some(Reason::NamespaceNotFound)) | (ClientError::NamespaceAbsent(_), _) => {
-            Some("`namespace list` shows those that exist")
+            Some("`namespace list` shows the existing namespaces")
         }
         (_, Some(Reason::VaultNotFound)) | (ClientError::VaultAbsent(_), _) => {
-            Some("`vault list` shows those that exist")
+            Some("`vault list` shows the existing vaults")
         }
-        (_, Some(Reason::NamespaceNotEmpty)) => Some("`vault delete` deletes them first"),
+        (_, Some(Reason::NamespaceNotEmpty)) => Some("delete its vaults first with `vault delete`"),
         (_, Some(Reason::NotCosigned | Reason::DiskSpaceLow | Reason::NotReady)) => {
-            Some("`cluster-status` says which nodes are at fault")
+            Some("`cluster-status` shows which nodes are unhealthy")
         }
-        (_, Some(Reason::VaultUnavailable)) => Some("`vault-status` says which nodes serve it"),
+        (_, Some(Reason::VaultUnavailable)) => Some("`vault-status` shows which nodes serve the vault"),
         (_, Some(Reason::WrongClientSecret)) => {
-            Some("--state-dir names the directory with its secret, or --client-id another client")
+            Some("set --state-dir to the directory with this client's secret, or use a different --client-id")
         }
         _ => None,
     }
 }
 
-/// The node that could not be reached, if that is why a call failed in the end.
+/// Returns the address of the unreachable node, if that was the final cause of the error.
 fn unreachable(error: &ClientError) -> Option<&str> {
     match error {
         ClientError::Unreachable { address, .. } => Some(address),
@@ -172,20 +172,20 @@ fn unreachable(error: &ClientError) -> Option<&str> {
     }
 }
 
-/// The error with the option that helps: the library does not know its name.
+/// Adds the command-line option that fixes the error, which the client library does not know about.
 fn with_advice(error: &ClientError) -> Option<String> {
     match error {
         ClientError::NoTrust => Some(
-            "nothing says yet whose signatures count: give --trust-on-first-use to believe this cluster now and hold it \
-             to that later, or --trust FILE with what `ledger-cli trust export` wrote"
+            "no trust bundle is configured: use --trust-on-first-use to trust and pin this cluster's keys, or \
+             --trust FILE with the output of `ledger-cli trust export`"
                 .to_owned(),
         ),
         ClientError::Config(what) if what.contains("state_dir") => {
-            Some(format!("{error}: give --state-dir"))
+            Some(format!("{error}: specify --state-dir"))
         }
         ClientError::State { source, .. } => match source.kind() {
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                Some(format!("{error}: --state-dir chooses another directory"))
+                Some(format!("{error}: use --state-dir to choose another directory"))
             }
             _ => None,
         },

@@ -22,10 +22,10 @@ pub(crate) use output::{Output, open_stream, write};
 
 /// The argument for standard input or standard output.
 const STANDARD_STREAM: &str = "-";
-/// Most symbolic links that are followed, as in Linux.
+/// Maximum number of symbolic links to follow, as in Linux.
 const LINKS_MAX: usize = 40;
 
-/// The descriptor of this process that a path names, directly or through symbolic links.
+/// Returns the file descriptor of this process that a path refers to, directly or through symbolic links.
 fn descriptor(path: &Path) -> Option<u32> {
     let descriptors = fs::canonicalize("/dev/fd").ok()?;
     let mut path = path.to_owned();
@@ -39,8 +39,8 @@ fn descriptor(path: &Path) -> Option<u32> {
     None
 }
 
-/// Duplicates standard input or output; reopening it by path would fail for a socket. Errors: it was closed when the
-/// process started.
+/// Duplicates standard input or output, because reopening it by path would fail for a socket. Fails if it was closed
+/// when the process started.
 fn duplicate(stream: impl AsFd) -> io::Result<File> {
     let file = File::from(stream.as_fd().try_clone_to_owned()?);
     // The Rust runtime replaces a closed standard descriptor with /dev/null, opened for reading and writing. A shell's

@@ -1,7 +1,7 @@
-//! `grpcurl`: a small stand-in for the program of that name, for images that have only our own programs.
+//! `grpcurl`: a minimal substitute for the tool of that name, for container images that contain only our binaries.
 //!
-//! `grpcurl -plaintext [-d JSON] HOST:PORT list|SERVICE/METHOD` calls any method of any server with reflection. Knows
-//! nothing of our own protocol. Must never guess what an option means that it does not have.
+//! `grpcurl -plaintext [-d JSON] HOST:PORT list|SERVICE/METHOD` calls any method of any server that supports gRPC
+//! reflection. It has no knowledge of the Ledger protocol. Unsupported options are rejected, never ignored.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -26,30 +26,30 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use crate::stdio;
 
-/// The name under which the program is this one.
+/// The binary acts as `grpcurl` when it is invoked under this name.
 pub(crate) const NAME: &str = "grpcurl";
 const USAGE: &str = "\
 usage: grpcurl -plaintext [-d JSON] [-max-time SECONDS] HOST:PORT list|SERVICE/METHOD
-A stand-in with these options only. -d @ reads standard input. Examples:
+A minimal substitute that supports only these options. -d @ reads standard input. Examples:
   grpcurl -plaintext localhost:50051 list
   grpcurl -plaintext localhost:50051 ledger.v1.Ledger/GetStatus
   grpcurl -plaintext -d '{\"service\": \"liveness\"}' localhost:50051 grpc.health.v1.Health/Check";
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
-/// Files that a server may describe one method with; more are a mistake or an attack.
+/// Maximum number of descriptor files for one method. More indicate a bug or an attack.
 const FILES_MAX: usize = 1_000;
 
-/// Why nothing was called, or what the server said.
+/// A local error, or an error status from the server.
 #[derive(Debug, Error)]
 enum CallError {
     #[error("{0}\n{USAGE}")]
     Usage(String),
-    #[error("cannot reach {0}: {1}")]
+    #[error("failed to connect to {0}: {1}")]
     Unreachable(String, tonic::transport::Error),
-    #[error("the server does not describe {0}: {1}")]
+    #[error("server reflection failed for {0}: {1}")]
     NotDescribed(String, String),
-    #[error("the request is not what {0} takes: {1}")]
+    #[error("invalid request for {0}: {1}")]
     Request(String, serde_json::Error),
-    #[error("cannot read standard input: {0}")]
+    #[error("failed to read standard input: {0}")]
     Input(std::io::Error),
     #[error("ERROR:\n  Code: {:?}\n  Message: {}", .0.code(), .0.message())]
     Refused(Box<Status>),
@@ -71,7 +71,7 @@ struct Options {
     what: String,
 }
 
-/// Executes the command that the process's arguments name.
+/// Runs the command given by the process arguments.
 pub(crate) fn run() -> ExitCode {
     let arguments = std::env::args_os().skip(1).map(OsString::into_string);
     let arguments = arguments.collect::<Result<Vec<String>, OsString>>();
@@ -91,7 +91,7 @@ pub(crate) fn run() -> ExitCode {
     }
 }
 
-/// Why these arguments would not be accepted; `None` if they would.
+/// Returns the usage error for these arguments, or `None` if they are valid.
 pub(crate) fn refusal(arguments: &[String]) -> Option<String> {
     parse(arguments).err().map(|error| error.to_string())
 }
@@ -112,7 +112,7 @@ fn parse(arguments: &[String]) -> Result<Options, CallError> {
             None => (flag, None),
         };
         if !seen.insert(flag) {
-            return Err(usage(&format!("-{flag} is given twice")));
+            return Err(usage(&format!("-{flag} is specified twice")));
         }
         let is_true = value.as_deref().is_none_or(|value| value == "true");
         let mut value = || value.clone().or_else(|| rest.next().cloned());
@@ -122,15 +122,15 @@ fn parse(arguments: &[String]) -> Result<Options, CallError> {
             "max-time" => {
                 let seconds = value().and_then(|text| text.parse().ok());
                 let time = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-                options.time_max = Some(time.ok_or_else(|| usage("-max-time needs seconds"))?);
+                options.time_max = Some(time.ok_or_else(|| usage("-max-time needs a number of seconds"))?);
             }
-            _ => return Err(usage(&format!("there is no option {argument} here"))),
+            _ => return Err(usage(&format!("unsupported option {argument}"))),
         }
     }
     let [address, what]: [String; 2] =
-        words.try_into().map_err(|_| usage("an address and a method are needed"))?;
+        words.try_into().map_err(|_| usage("an address and a method are required"))?;
     if !plain {
-        return Err(usage("this program cannot encrypt: give -plaintext"));
+        return Err(usage("TLS is not supported: specify -plaintext"));
     }
     if what == "list" && options.data.is_some() {
         return Err(usage("-d has no effect on list"));
@@ -141,7 +141,7 @@ fn parse(arguments: &[String]) -> Result<Options, CallError> {
 /// Applies `-max-time` to everything: the request's own deadline covers neither reflection nor the messages of a stream.
 async fn execute_in_time(options: &Options) -> Result<(), CallError> {
     let limited = tokio::time::timeout(options.time_max.unwrap_or(Duration::MAX), execute(options));
-    limited.await.map_err(|_| Status::deadline_exceeded("-max-time has passed"))?
+    limited.await.map_err(|_| Status::deadline_exceeded("-max-time exceeded"))?
 }
 
 async fn execute(options: &Options) -> Result<(), CallError> {
@@ -167,7 +167,7 @@ async fn execute(options: &Options) -> Result<(), CallError> {
     Ok(())
 }
 
-/// Asks the server to describe something. Errors: it does not know it, or has no reflection.
+/// Sends a reflection request. Fails if the server does not know the symbol or does not support reflection.
 async fn describe(
     channel: &Channel,
     name: &str,
@@ -181,26 +181,26 @@ async fn describe(
     match answer {
         Some(MessageResponse::ErrorResponse(error)) => Err(unknown(&error.error_message)),
         Some(answer) => Ok(answer),
-        None => Err(unknown("its answer is empty")),
+        None => Err(unknown("empty response")),
     }
 }
 
 async fn services(channel: &Channel) -> Result<Vec<String>, CallError> {
     let question = MessageRequest::ListServices(String::new());
-    match describe(channel, "its services", question).await? {
+    match describe(channel, "the service list", question).await? {
         MessageResponse::ListServicesResponse(list) => {
             let mut names: Vec<String> = list.service.into_iter().map(|one| one.name).collect();
             names.sort();
             Ok(names)
         }
-        _ => Err(CallError::NotDescribed("its services".to_owned(), "another answer".to_owned())),
+        _ => Err(CallError::NotDescribed("the service list".to_owned(), "unexpected response".to_owned())),
     }
 }
 
 /// Finds `SERVICE/METHOD`, also written `SERVICE.METHOD`.
 async fn method(channel: &Channel, what: &str) -> Result<MethodDescriptor, CallError> {
     let Some((service, name)) = what.split_once('/').or_else(|| what.rsplit_once('.')) else {
-        return Err(CallError::Usage(format!("{what:?} is no SERVICE/METHOD")));
+        return Err(CallError::Usage(format!("expected SERVICE/METHOD, got {what:?}")));
     };
     let unknown = |why: String| CallError::NotDescribed(what.to_owned(), why);
     let mut questions = vec![MessageRequest::FileContainingSymbol(service.to_owned())];
@@ -209,7 +209,7 @@ async fn method(channel: &Channel, what: &str) -> Result<MethodDescriptor, CallE
         let MessageResponse::FileDescriptorResponse(answer) =
             describe(channel, service, question).await?
         else {
-            return Err(unknown("another answer".to_owned()));
+            return Err(unknown("unexpected response".to_owned()));
         };
         for bytes in answer.file_descriptor_proto {
             let file = FileDescriptorProto::decode(&bytes[..]);
@@ -220,7 +220,7 @@ async fn method(channel: &Channel, what: &str) -> Result<MethodDescriptor, CallE
             files.push(file);
         }
         if files.len() > FILES_MAX {
-            return Err(unknown(format!("it takes more than {FILES_MAX} files")));
+            return Err(unknown(format!("more than {FILES_MAX} descriptor files")));
         }
     }
     let mut pool = DescriptorPool::new();
@@ -230,7 +230,7 @@ async fn method(channel: &Channel, what: &str) -> Result<MethodDescriptor, CallE
     found.ok_or_else(|| unknown(format!("{service} has no method {name}")))
 }
 
-/// The messages to send: those in the data, one after the other, or an empty one.
+/// Parses the request messages from `data`. Without data, returns one empty message.
 fn requests(
     method: &MethodDescriptor,
     data: Option<&str>,
@@ -272,7 +272,7 @@ async fn call(
     Ok(transport.streaming(requests, path, Dynamic(method.output())).await?.into_inner())
 }
 
-/// Encodes messages whose types are known only at run time. Holds the type of the answers.
+/// Codec for messages whose types are known only at run time. Holds the response type.
 #[derive(Clone)]
 struct Dynamic(MessageDescriptor);
 
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_written_as_with_the_original() {
+    fn flags_parse_like_the_original() {
         let (address, what) = ("h:1".to_owned(), "a.B/C".to_owned());
         let plain = Options { address, what, ..Options::default() };
         assert_eq!(parsed("-plaintext h:1 a.B/C"), Ok(plain));
@@ -330,14 +330,14 @@ mod tests {
         let time = parsed("-plaintext -max-time 1.5 h:1 list").unwrap().time_max;
         assert_eq!(time, Some(Duration::from_millis(1_500)));
         for (line, words) in [
-            ("h:1 list", "give -plaintext"),
+            ("h:1 list", "specify -plaintext"),
             ("-plaintext h:1", "an address and a method"),
-            ("-plaintext -insecure h:1 list", "no option -insecure"),
+            ("-plaintext -insecure h:1 list", "unsupported option -insecure"),
             ("-plaintext h:1 list -d", "-d needs a value"),
-            ("-plaintext -max-time -1 h:1 list", "needs seconds"),
-            ("-plaintext=false h:1 list", "give -plaintext"),
+            ("-plaintext -max-time -1 h:1 list", "needs a number of seconds"),
+            ("-plaintext=false h:1 list", "specify -plaintext"),
             ("-plaintext -d {} h:1 list", "-d has no effect"),
-            ("-plaintext -d {} -d {} h:1 a.B/C", "-d is given twice"),
+            ("-plaintext -d {} -d {} h:1 a.B/C", "-d is specified twice"),
         ] {
             let error = parsed(line).unwrap_err();
             assert!(error.contains(words) && error.contains("usage:"), "{line}: {error}");

@@ -1,8 +1,8 @@
-//! `ledger-cli`: the command-line client, and the demonstration on servers of its own.
+//! `ledger-cli`: the command-line client, and a self-contained demo that starts its own servers.
 //!
-//! Answers go to standard output, progress and errors to standard error. Exit codes: 0 success, 1 the command failed or
-//! got no answer, 2 an answer or a file failed verification, 3 an audit was not possible, 4 an audit was incomplete, 10
-//! the cluster is degraded, 11 a shard has no majority, 64 invalid arguments. The public modules start servers, compare
+//! Results go to standard output, progress and errors to standard error. Exit codes: 0 success, 1 the command failed or
+//! got no response, 2 a response or a file failed verification, 3 an audit could not run, 4 an audit was incomplete, 10
+//! the cluster is degraded, 11 a shard has no quorum, 64 invalid arguments. The public modules start servers, compare
 //! their replicas and parse command lines; tests use them, too.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests prepare their own files"))]
@@ -44,11 +44,11 @@ use crate::args::Arguments;
 use crate::command_line::CommandLine;
 use crate::failure::Failure;
 
-/// The names of the program, the usual one first.
+/// The names that the binary can be invoked under, starting with the default.
 const NAMES: [&str; 3] = ["ledger-cli", "ledger-admin", grpcurl::NAME];
 
-/// The name under which the program was started. `ledger-admin` is another name of `ledger-cli`, and `grpcurl` makes it
-/// another tool.
+/// Returns the name under which the binary was invoked. `ledger-admin` is an alias of `ledger-cli`, and `grpcurl`
+/// selects the `grpcurl` substitute.
 pub(crate) fn program_name() -> &'static str {
     static NAME: LazyLock<&str> = LazyLock::new(|| {
         let path = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
@@ -59,7 +59,7 @@ pub(crate) fn program_name() -> &'static str {
     &NAME
 }
 
-/// Executes the command that the process's arguments name, and returns the exit code.
+/// Runs the command given by the process arguments, and returns the exit code.
 pub fn run() -> ExitCode {
     if program_name() == grpcurl::NAME {
         return grpcurl::run();
@@ -98,6 +98,6 @@ fn execute(mut arguments: Arguments) -> Result<(), Failure> {
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
     let runtime = runtime.worker_threads(threads).enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::system("cannot start the runtime", &error))?;
+    let runtime = runtime.map_err(|error| Failure::system("failed to start the async runtime", &error))?;
     runtime.block_on(arguments.command.run(&arguments.global))
 }

@@ -1,4 +1,4 @@
-//! The program `ledger-cli`.
+//! Entry point of the `ledger-cli` binary.
 
 use std::process::ExitCode;
 

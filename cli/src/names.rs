@@ -1,4 +1,4 @@
-//! Parses and prints names on the command line: namespaces, relationships, vaults, times.
+//! Parses and formats command-line values: namespaces, relationships, vaults and durations.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,7 +14,7 @@ pub(crate) enum NamespaceChoice<'a> {
     Id(NamespaceId),
     /// `name:9`, or anything that is not a number.
     Name(&'a str),
-    /// `9`, which may be the number of one namespace and the name of another.
+    /// `9`, which may be the ID of one namespace and the name of another.
     Either(NamespaceId),
 }
 
@@ -30,8 +30,8 @@ pub(crate) fn namespace(text: &str) -> NamespaceChoice<'_> {
     number(text).map_or(NamespaceChoice::Name(text), |id| NamespaceChoice::Either(NamespaceId(id)))
 }
 
-/// The node that a text means, among the names and numbers of all nodes. Names come first, and where a name is a number,
-/// as in a StatefulSet, a number alone is only ever a name.
+/// Resolves a node argument, by name or ID. Names take precedence. If any node has a numeric name, as in a
+/// `StatefulSet`, a bare number is always treated as a name.
 pub(crate) fn node(nodes: &[(&str, NodeId)], text: &str) -> Result<NodeId, String> {
     let number = |text: &str| text.parse().ok().filter(|id: &u64| id.to_string() == text);
     let named = |name: &str| nodes.iter().find(|(known, _)| *known == name).map(|(_, id)| *id);
@@ -47,13 +47,13 @@ pub(crate) fn node(nodes: &[(&str, NodeId)], text: &str) -> Result<NodeId, Strin
     };
     found.ok_or_else(|| {
         let names: Vec<&str> = nodes.iter().map(|(name, _)| *name).collect();
-        format!("no node is named {text}; there are {}", names.join(", "))
+        format!("no node is named {text}; known nodes: {}", names.join(", "))
     })
 }
 
 /// Parses `resource#relation@subject`. The resource ends at the first `#`, the relation at the first `@` after it.
 pub(crate) fn relationship(text: &str) -> Result<Relationship, String> {
-    let form = "a relationship is written resource#relation@subject";
+    let form = "expected a relationship in the form resource#relation@subject";
     let (resource, rest) = text.split_once('#').ok_or(form)?;
     let (relation, subject) = rest.split_once('@').ok_or(form)?;
     if [resource, relation, subject].iter().any(|part| part.is_empty()) {
@@ -68,12 +68,12 @@ pub(crate) fn show(relationship: &Relationship) -> String {
     relationship_text(&relationship.resource, &relationship.relation, &relationship.subject)
 }
 
-/// The same for a relationship in parts.
+/// Like `show`, for a relationship given in parts.
 pub(crate) fn relationship_text(resource: &str, relation: &str, subject: &str) -> String {
     format!("{resource}#{relation}@{subject}")
 }
 
-/// The name of an enum's value in the protocol, without the enum's prefix.
+/// Returns the name of a protobuf enum value in lower case, without the enum's prefix.
 pub(crate) fn of_wire(name: &str, prefix: &str) -> String {
     name.strip_prefix(prefix).unwrap_or(name).to_lowercase()
 }
@@ -87,7 +87,7 @@ pub(crate) struct VaultName {
 
 /// Parses `namespace/vault`. The name of a namespace may contain slashes.
 pub(crate) fn vault(text: &str) -> Result<VaultName, String> {
-    let form = "a vault is written namespace/vault, the vault as a number";
+    let form = "expected namespace/vault, with a numeric vault ID";
     let (namespace, vault) = text.rsplit_once('/').ok_or(form)?;
     let vault = VaultId(vault.parse().map_err(|_| form.to_owned())?);
     if namespace.is_empty() {
@@ -98,14 +98,14 @@ pub(crate) fn vault(text: &str) -> Result<VaultName, String> {
 
 /// Parses a transaction ID, 32 hexadecimal digits.
 pub(crate) fn transaction(text: &str) -> Result<TxId, String> {
-    let form = "a transaction is written as 32 hexadecimal digits";
+    let form = "expected a transaction ID of 32 hexadecimal digits";
     let bytes = hex::decode(text).map_err(|_| form.to_owned())?;
     TxId::from_slice(&bytes).ok_or_else(|| form.to_owned())
 }
 
-/// Parses a time such as `250ms`, `10s`, `5m` or `2h`; a plain number is seconds.
+/// Parses a duration such as `250ms`, `10s`, `5m` or `2h`. A plain number means seconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let form = "a time is written like 250ms, 10s, 5m or 2h";
+    let form = "expected a duration such as 250ms, 10s, 5m or 2h";
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at(digits);
     let number: u64 = number.parse().map_err(|_| form.to_owned())?;
@@ -119,10 +119,10 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(|| form.to_owned())
 }
 
-/// The time since 1970 by this machine's clock.
+/// Returns the time since the Unix epoch, by the system clock.
 pub(crate) fn unix_time() -> Result<Duration, Failure> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.map_err(|_| Failure::failed("the clock stands before 1970"))
+    now.map_err(|_| Failure::failed("the system clock is set before 1970"))
 }
 
 #[cfg(test)]
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn relationships_read_back() {
+    fn relationship_round_trips() {
         let text = "document:7#viewer@group:staff#member";
         let read = relationship(text).unwrap();
         assert_eq!(read.subject, "group:staff#member");
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_may_be_a_name() {
+    fn namespace_number_may_be_id_or_name() {
         use NamespaceChoice::{Either, Id, Name};
         let cases = [
             ("acme", Name("acme")),
@@ -161,11 +161,11 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_a_node_is_never_taken_for_a_number() {
+    fn node_name_takes_precedence_over_id() {
         let pods = [("0", NodeId(1)), ("1", NodeId(2)), ("2", NodeId(3))];
         assert_eq!(node(&pods, "1"), Ok(NodeId(2)));
         assert_eq!(node(&pods, "id:1"), Ok(NodeId(1)));
-        assert!(node(&pods, "3").is_err_and(|said| said.contains("there are 0, 1, 2")));
+        assert!(node(&pods, "3").is_err_and(|said| said.contains("known nodes: 0, 1, 2")));
         let hosts = [("a", NodeId(1)), ("b-2", NodeId(2))];
         assert_eq!(node(&hosts, "2"), Ok(NodeId(2)));
         assert_eq!(node(&hosts, "name:a"), Ok(NodeId(1)));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn times_and_vaults_have_one_form() {
+    fn durations_vaults_and_transaction_ids_parse() {
         assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(duration("90"), Ok(Duration::from_secs(90)));
         assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));

@@ -1,7 +1,7 @@
-//! Output as a table for people or as JSON for programs.
+//! Output formats: human-readable tables and JSON.
 //!
-//! Owns the two formats; `stdio` writes them and escapes control characters. Must never join names and values into one
-//! text before that: a tab in a name would start a new column.
+//! `stdio` writes the output and escapes control characters. Cells must stay separate until then, because a tab in a
+//! name would otherwise start a new column.
 
 use std::borrow::Cow;
 use std::io::{IsTerminal as _, Write as _};
@@ -17,10 +17,10 @@ use crate::stdio;
 /// Output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub(crate) enum Format {
-    /// Columns for people.
+    /// Human-readable table.
     #[default]
     Table,
-    /// One JSON document, or one per line where answers stream.
+    /// One JSON document, or one per line for streamed results.
     Json,
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn rows(format: Format, headings: &[&str], rows: Vec<Vec<String>>, js
     }
 }
 
-/// Prints one record or a list of them under headings, each with the field of that name, or as JSON.
+/// Prints one record or a list of records as a table whose headings are field names, or as JSON.
 pub(crate) fn records(format: Format, headings: &[&str], json: &Value) {
     let cell = |field: &Value| match field {
         Value::String(text) => text.clone(),
@@ -49,7 +49,7 @@ pub(crate) fn records(format: Format, headings: &[&str], json: &Value) {
     rows(format, headings, records.iter().map(row).collect(), json);
 }
 
-/// Prints named facts, one per line, or the given JSON.
+/// Prints name-value pairs, one per line, or the given JSON.
 pub(crate) fn facts(format: Format, facts: &[(&str, String)], json: &Value) {
     match format {
         Format::Json => document(json),
@@ -82,17 +82,17 @@ pub(crate) fn document(json: &Value) {
     stdio::json(&format!("{json:#}"));
 }
 
-/// Asks at the terminal before something is deleted for good. Errors: the answer is no, or there is no terminal.
+/// Prompts for confirmation of a permanent deletion. Fails if the user declines or there is no terminal.
 pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
-    confirm_final(&format!("this deletes {what} for good"), &format!("Delete {what} for good?"))
+    confirm_final(&format!("this permanently deletes {what}"), &format!("Delete {what} permanently?"))
 }
 
-/// Asks at the terminal before something that cannot be undone, with what that means. Errors: the answer is no, or there
-/// is no terminal.
+/// Prompts for confirmation of an irreversible action. Fails if the user declines, or, with `meaning` in the error, if
+/// there is no terminal.
 pub(crate) fn confirm_final(meaning: &str, question: &str) -> Result<(), Failure> {
     let (mut asked, heard) = (std::io::stderr(), std::io::stdin());
     if !asked.is_terminal() || !heard.is_terminal() {
-        return Err(Failure::usage(format!("{meaning}: give --yes")));
+        return Err(Failure::usage(format!("{meaning}: confirm with --yes")));
     }
     let mut answer = String::new();
     let read = write!(asked, "{} Type yes: ", printable(question))
@@ -103,7 +103,7 @@ pub(crate) fn confirm_final(meaning: &str, question: &str) -> Result<(), Failure
     }
 }
 
-/// Shows that something is deleted, and since when.
+/// Prints the name and deletion time of a deleted object.
 pub(crate) fn deletion(format: Format, kind: &str, name: &str, deleted_at_ns: u64) {
     let seconds = deleted_at_ns / 1_000_000_000;
     let all = [(kind, name.to_owned()), ("deleted at", format!("{seconds} s since 1970"))];
@@ -115,13 +115,13 @@ fn table(headings: &[&str], rows: Vec<Vec<String>>) -> Table {
     table.load_preset(presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(headings.iter().map(|heading| heading.to_uppercase()));
-    // Before the widths are measured, and so that no cell spans two lines.
+    // Escape before the widths are measured, so that no cell spans two lines.
     let cells = |row: &Vec<String>| row.iter().map(|cell| printable(cell).into_owned()).collect();
     table.add_rows(rows.iter().map(cells).collect::<Vec<Vec<String>>>());
     table
 }
 
-/// A value for people: as text if possible, else in hexadecimal.
+/// Formats a value for display: as text if it is printable, otherwise in hexadecimal.
 pub(crate) fn value_text(value: &[u8]) -> Cow<'_, str> {
     match std::str::from_utf8(value) {
         Ok(text) if !text.chars().any(|c| c.is_control() && c != '\n' && c != '\t') => text.into(),
@@ -129,7 +129,7 @@ pub(crate) fn value_text(value: &[u8]) -> Cow<'_, str> {
     }
 }
 
-/// A value for programs: exactly one of `value` and `value_hex` is set.
+/// Formats a value as JSON, with exactly one of `value` and `value_hex` set.
 pub(crate) fn value_json(value: &[u8]) -> Value {
     match std::str::from_utf8(value) {
         Ok(text) => json!({ "value": text }),

@@ -1,7 +1,7 @@
-//! Real server processes on loopback: starting, querying, stopping, killing.
+//! Manages local server processes for the demo and the tests: starting, probing, stopping and killing them.
 //!
-//! Owns the processes it started, by their ids, and the ports it chose for them. Must never signal a process that it
-//! did not start, and never wait without a limit.
+//! Only processes started by this module are signalled, and every wait has a timeout. The module also allocates their
+//! loopback ports.
 
 #![expect(clippy::disallowed_methods, reason = "logs of child processes and /proc, not arguments")]
 
@@ -23,13 +23,13 @@ use thiserror::Error;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 
-/// Time limit for a process to become ready.
+/// Timeout for a process to become ready.
 pub const READY_TIME_MAX: Duration = Duration::from_secs(60);
-/// Time limit for a process to end after it was asked to.
+/// Timeout for a process to exit after SIGTERM.
 pub const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const HTTP_TIME_MAX: Duration = Duration::from_secs(2);
-/// Bytes of a process's log that errors include.
+/// Number of trailing log bytes to include in errors.
 const LOG_TAIL_BYTES: u64 = 4_000;
 /// Ports are chosen below the system's ephemeral range, so that a stopped node's port is still free when it starts
 /// again.
@@ -38,14 +38,14 @@ const PORT_COUNT: u32 = 12_000;
 /// Ports that a process claims at once.
 const PORT_BLOCK_LEN: u16 = 50;
 
-/// Why a process is not in the expected state.
+/// Error from managing a server process.
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum ProcessError {
     /// A file, directory, port or process could not be created.
-    #[error("cannot {doing}: {source}")]
+    #[error("failed to {doing}: {source}")]
     System { doing: String, source: io::Error },
-    #[error("node {name} ended with {status}; its log ends with:\n{log}")]
+    #[error("node {name} exited with {status}; its log ends with:\n{log}")]
     Ended { name: String, status: ExitStatus, log: String },
     #[error("node {name} is not {awaited} after {waited:?}: {answer}; its log ends with:\n{log}")]
     TooLate { name: String, awaited: &'static str, waited: Duration, answer: String, log: String },
@@ -58,26 +58,26 @@ impl ProcessError {
     }
 }
 
-/// How one server is started.
+/// Launch configuration of a server.
 #[derive(Clone, Debug)]
 pub struct ServerSpec {
-    /// The program.
+    /// Path of the server binary.
     pub binary: PathBuf,
     /// The node's name.
     pub name: String,
-    /// Its gRPC listener, also the address it advertises.
+    /// gRPC listen address, which is also the advertised address.
     pub grpc_addr: SocketAddr,
-    /// Its HTTP listener's address.
+    /// HTTP listen address.
     pub http_addr: SocketAddr,
-    /// Its data directory.
+    /// Data directory.
     pub data_dir: PathBuf,
     /// gRPC addresses of its peers.
     pub peers: Vec<String>,
-    /// Number of nodes that found the cluster.
+    /// Number of initial members that bootstrap the cluster.
     pub founders: usize,
-    /// Further settings, by environment variable.
+    /// Additional settings, as environment variables.
     pub environment: Vec<(String, String)>,
-    /// Where its output goes.
+    /// File that receives standard output and standard error.
     pub log_file: PathBuf,
 }
 
@@ -117,7 +117,7 @@ pub fn plan(binary: &Path, root: &Path, nodes: usize) -> Result<Vec<ServerSpec>,
         data_dir: root.join(format!("node-{number}")),
         peers: peers.clone(),
         founders: nodes,
-        // All share the user's own disk.
+        // All nodes share the user's disk, so keep the reserve small.
         environment: vec![("LEDGER_DISK_RESERVE_BYTES".to_owned(), "1048576".to_owned())],
         log_file: root.join(format!("node-{number}.log")),
     };
@@ -152,13 +152,13 @@ pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
             ports.push(port);
         }
     }
-    Err(io::Error::new(io::ErrorKind::AddrInUse, "every port of the range is taken"))
+    Err(io::Error::new(io::ErrorKind::AddrInUse, "no free port in the range"))
 }
 
-/// Binds the port without listening on it; fails if somebody listens there.
+/// Binds the port without listening on it. Fails if the port has a listener.
 ///
-/// A process that another thread starts meanwhile holds a copy of every socket until its program runs, longer than
-/// this function's caller. A copy that does not listen is in nobody's way.
+/// A child that another thread forks concurrently holds a copy of every socket until it calls `exec`, possibly after
+/// the caller has dropped it. A copy that is not listening does not block a later bind.
 fn reserve_port(port: u16) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
@@ -174,7 +174,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// A server that does not run yet: [`Server::resume`] starts it.
+    /// Creates a server that is not running yet. [`Server::resume`] starts it.
     pub fn planned(spec: ServerSpec) -> Server {
         Server { spec, child: None }
     }
@@ -188,61 +188,61 @@ impl Server {
 
     /// Starts the process again after it was stopped or killed, on the same data.
     pub fn resume(&mut self) -> Result<(), ProcessError> {
-        assert!(self.child.is_none(), "node {} runs already", self.spec.name);
+        assert!(self.child.is_none(), "node {} is already running", self.spec.name);
         let path = &self.spec.log_file;
         let opened = OpenOptions::new().create(true).append(true).mode(0o600).open(path);
         let log = opened.map_err(ProcessError::system(format!("open {}", path.display())))?;
-        let copy = log.try_clone().map_err(ProcessError::system("share the log file"))?;
-        // In its own process group: this process decides which of the terminal's signals to pass on.
+        let copy = log.try_clone().map_err(ProcessError::system("duplicate the log file descriptor"))?;
+        // A separate process group, so that this process decides which terminal signals to forward.
         let spawned = self.spec.command().stdout(log).stderr(copy).process_group(0).spawn();
         let doing = format!("start {}", self.spec.binary.display());
         self.child = Some(spawned.map_err(ProcessError::system(doing))?);
         Ok(())
     }
 
-    /// How it is started.
+    /// Returns the launch configuration.
     pub fn spec(&self) -> &ServerSpec {
         &self.spec
     }
 
-    /// How it is started next time.
+    /// Returns the launch configuration for the next start.
     pub fn spec_mut(&mut self) -> &mut ServerSpec {
         &mut self.spec
     }
 
-    /// Its gRPC address, host:port.
+    /// Returns the gRPC address, as host:port.
     pub fn address(&self) -> String {
         self.spec.grpc_addr.to_string()
     }
 
-    /// The process id, if it runs.
+    /// Returns the process ID, if the server is running.
     pub fn process_id(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Ends the process with SIGKILL and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // Fails only if the process has ended already.
+            // Fails only if the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 
-    /// Asks the process to end (SIGTERM).
+    /// Sends SIGTERM to the process.
     pub fn terminate(&self) -> Result<(), ProcessError> {
         let child = self.child.as_ref().expect("a running process");
         kill_process(Pid::from_child(child), Signal::TERM)
             .map_err(|errno| ProcessError::system("signal the process")(errno.into()))
     }
 
-    /// Asks the process to end (SIGTERM) and waits for it.
+    /// Sends SIGTERM and waits for the process to exit.
     pub async fn stop(&mut self) -> Result<ExitStatus, ProcessError> {
         self.terminate()?;
         self.wait_exit(STOP_TIME_MAX).await
     }
 
-    /// Waits until the process ends by itself.
+    /// Waits for the process to exit.
     pub async fn wait_exit(&mut self, within: Duration) -> Result<ExitStatus, ProcessError> {
         let begun = Instant::now();
         loop {
@@ -251,7 +251,7 @@ impl Server {
                 return Ok(status);
             }
             if begun.elapsed() >= within {
-                return Err(self.too_late("ended", begun, "it still runs".to_owned()));
+                return Err(self.too_late("stopped", begun, "still running".to_owned()));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -298,7 +298,7 @@ impl Server {
         Some(kibibytes * 1024)
     }
 
-    /// The end of the process's output.
+    /// Returns the tail of the process's log.
     pub fn log_tail(&self) -> String {
         read_tail(&self.spec.log_file).unwrap_or_else(|error| format!("(no log: {error})"))
     }
@@ -310,7 +310,7 @@ impl Server {
 
     fn exit_status(&mut self) -> Result<Option<ExitStatus>, ProcessError> {
         let child = self.child.as_mut().expect("a running process");
-        child.try_wait().map_err(ProcessError::system("ask for the state of the process"))
+        child.try_wait().map_err(ProcessError::system("poll the process status"))
     }
 
     fn too_late(&self, awaited: &'static str, begun: Instant, answer: String) -> ProcessError {
@@ -341,7 +341,7 @@ async fn http_get(address: SocketAddr, path: &str) -> io::Result<(u16, String)> 
     stream.write_all(request.as_bytes()).await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
-    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "no HTTP answer");
+    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "malformed HTTP response");
     let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(malformed)?;
     let status = head.split(' ').nth(1).and_then(|word| word.parse().ok());
     Ok((status.ok_or_else(malformed)?, body.to_owned()))
@@ -363,11 +363,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_free_and_different() {
+    fn free_ports_are_distinct_and_bindable() {
         let mut ports = free_ports(8).unwrap();
         ports.extend(free_ports(8).unwrap());
         for &port in &ports {
-            // As if a process that just starts still held a copy.
+            // Simulates a forked child that still holds a copy of the socket.
             let _copy = reserve_port(port).unwrap();
             let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
             assert!(reserve_port(port).is_err(), "{port} has a listener");
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_that_ends_is_reported_with_its_log() {
+    async fn server_exit_is_reported_with_log() {
         let folder = tempfile::tempdir().unwrap();
         let mut spec = plan(Path::new("/bin/ls"), folder.path(), 1).unwrap().remove(0);
         spec.environment.push(("LC_ALL".to_owned(), "C".to_owned()));
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiting_ends_and_dropping_kills() {
+    async fn server_wait_times_out_and_drop_kills() {
         let folder = tempfile::tempdir().unwrap();
         let script = folder.path().join("sleeper");
         std::fs::write(&script, "#!/bin/sh\nexec sleep 60\n").unwrap();

@@ -1,6 +1,6 @@
-//! Progress of long work, on standard error: a bar on a terminal, and lines elsewhere.
+//! Progress output on standard error: a progress bar on a terminal, and periodic lines otherwise.
 //!
-//! Must be dropped before a result is printed: the bar disappears then.
+//! Drop the display before printing a result, which clears the bar.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -10,33 +10,33 @@ use ledger_types::printable;
 
 use crate::stdio;
 
-/// The bar of work whose end is known.
+/// Template for work of known length.
 const WITH_END: &str = "[{bar:24}] {percent:>3}%, {eta} left: {wide_msg}";
-/// The bar of all other work.
+/// Template for work of unknown length.
 const WITHOUT_END: &str = "{spinner} {elapsed}: {wide_msg}";
-/// How often the bar moves although nothing happens.
+/// Redraw interval when there is no progress.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
-/// Shortest time between two lines where there is no terminal.
+/// Minimum interval between progress lines without a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The progress of one piece of work.
+/// Progress display of one task.
 pub(crate) struct ProgressDisplay {
     bar: ProgressBar,
     last_line: Cell<Instant>,
 }
 
 impl ProgressDisplay {
-    /// Work of this many steps. Says at first what is done.
+    /// Creates a bar with `steps` steps, and `doing` as its initial message.
     pub(crate) fn with_end(steps: u64, doing: &str) -> ProgressDisplay {
         ProgressDisplay::new(ProgressBar::new(steps), WITH_END, doing)
     }
 
-    /// Work of unknown length.
+    /// Creates a spinner for work of unknown length.
     pub(crate) fn without_end(doing: &str) -> ProgressDisplay {
         ProgressDisplay::new(ProgressBar::new_spinner(), WITHOUT_END, doing)
     }
 
-    /// Lines only, for work whose output may go to the same terminal.
+    /// Creates a line-only display, for work whose output may go to the same terminal.
     pub(crate) fn lines() -> ProgressDisplay {
         ProgressDisplay { bar: ProgressBar::hidden(), last_line: Cell::new(Instant::now()) }
     }
@@ -51,7 +51,7 @@ impl ProgressDisplay {
         ProgressDisplay { bar, last_line: Cell::new(Instant::now()) }
     }
 
-    /// The work turned out to have this many steps.
+    /// Sets the total number of steps once it is known.
     pub(crate) fn set_end(&self, steps: u64) {
         if !self.bar.is_hidden() && self.bar.length() != Some(steps) {
             self.bar.set_length(steps);
@@ -59,14 +59,14 @@ impl ProgressDisplay {
         }
     }
 
-    /// Shows how much is done. Without a terminal that is a line every few seconds.
+    /// Updates the progress. Without a terminal, prints at most one line every few seconds.
     pub(crate) fn reach(&self, steps: u64, text: impl FnOnce() -> String) {
         if !self.bar.is_hidden() || self.last_line.get().elapsed() >= LINE_INTERVAL {
             self.tell(steps, &text());
         }
     }
 
-    /// Shows how much is done, also without a terminal.
+    /// Updates the progress. Without a terminal, always prints a line.
     pub(crate) fn tell(&self, steps: u64, text: &str) {
         if self.bar.is_hidden() {
             stdio::complain(text);
@@ -77,7 +77,7 @@ impl ProgressDisplay {
         self.bar.set_message(printable(text).into_owned());
     }
 
-    /// Prints a line that stays, above the bar.
+    /// Prints a persistent line above the bar.
     pub(crate) fn complain(&self, text: &str) {
         self.bar.suspend(|| stdio::complain(text));
     }

@@ -1,7 +1,6 @@
-//! Reads one node's own replicas directly, not through the cluster.
+//! Reads replicas directly from individual nodes, and compares them.
 //!
-//! Owns the comparison of replicas across all nodes. Every request is marked as forwarded, so a node answers from its
-//! own rows or not at all.
+//! Every request is marked as already forwarded, so a node either serves it from its local replica or rejects it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,14 +21,14 @@ use tonic::{Request, Status};
 
 /// The metadata key that marks a forwarded request.
 const FORWARDED: &str = "ledger-forwarded";
-/// The metadata key for the largest acceptable answer.
+/// The metadata key for the maximum response size.
 const ANSWER_BYTES: &str = "x-ledger-answer-bytes-max";
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Time limit for a node's answer. Without it, one lost answer would block a comparison forever.
+/// Request timeout. Without it, one lost response would block a comparison forever.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Marks each request as one that must not be forwarded, and whose answer may be large.
+/// Marks each request as not forwardable, and allows a large response.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalOnlyInterceptor;
 
@@ -41,28 +40,28 @@ impl Interceptor for LocalOnlyInterceptor {
     }
 }
 
-/// A channel whose requests are answered only by the node at its other end.
+/// A channel whose requests are served only by the connected node.
 pub type LocalChannel = InterceptedService<Channel, LocalOnlyInterceptor>;
 
-/// Why replicas cannot be compared, or differ.
+/// Error from reading or comparing replicas.
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum ReplicaError {
-    #[error("{0} is no address")]
+    #[error("invalid address {0}")]
     Address(String),
     /// A node returned an error.
     #[error("{address}: {status}")]
     Refused { address: String, status: Box<Status> },
-    #[error("{address}: the answer's {field} is missing or malformed")]
+    #[error("{address}: response field {field} is missing or malformed")]
     Malformed { address: String, field: &'static str },
     /// Two nodes have different blocks or states at the same height.
     #[error("DIVERGED: {0}")]
     Diverged(String),
-    #[error("replicas are not level after {waited:?}: {difference}")]
+    #[error("replicas did not converge within {waited:?}: {difference}")]
     NotLevel { waited: Duration, difference: String },
 }
 
-/// One node, queried for its own replicas.
+/// A client for the local replicas of one node.
 #[derive(Clone, Debug)]
 pub struct Replica {
     address: String,
@@ -76,7 +75,7 @@ impl fmt::Display for Replica {
 }
 
 impl Replica {
-    /// The node at `address`, host:port; connects with the first request.
+    /// Creates a client for the node at `address` (host:port). It connects lazily.
     pub fn at(address: &str) -> Result<Replica, ReplicaError> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"));
         let endpoint = endpoint.map_err(|_| ReplicaError::Address(address.to_owned()))?;
@@ -173,8 +172,8 @@ impl Replica {
     }
 }
 
-/// Waits until every node has the same newest block of each vault, and returns those blocks. Two nodes with different
-/// blocks at one height are an immediate error. Requires that nothing is written meanwhile.
+/// Waits until all nodes have the same latest block of each vault, and returns those blocks. Fails immediately if two
+/// nodes have different blocks at the same height. There must be no concurrent writes.
 pub async fn wait_level(
     replicas: &[Replica],
     vaults: &[VaultRef],
@@ -203,7 +202,7 @@ pub async fn wait_level(
     Ok(level)
 }
 
-/// The newest block if all nodes have the same, or which node lags.
+/// Returns the latest block if all nodes agree on it, or a description of the lag.
 async fn compare(
     replicas: &[Replica],
     vault: VaultRef,

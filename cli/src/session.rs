@@ -1,4 +1,4 @@
-//! Connects a client as the arguments say, and resolves the vault that a command uses.
+//! Builds a client from the global options, and resolves the vault that a command uses.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,10 +12,10 @@ use crate::failure::Failure;
 use crate::names::{self, NamespaceChoice, VaultName};
 use crate::{files, stdio};
 
-/// Time limit for checking whether a number is also a name.
+/// Timeout for checking whether a numeric ID is also a namespace name.
 pub(crate) const NAME_LOOKUP_TIME: Duration = Duration::from_secs(1);
 
-/// Client settings from the arguments.
+/// Builds the client configuration from the global options.
 pub(crate) fn config(global: &GlobalOptions) -> ClientConfig {
     let mut config = ClientConfig::new(global.addresses.clone());
     config.trust = match (&global.trust_bundle, global.trust_on_first_use) {
@@ -26,7 +26,7 @@ pub(crate) fn config(global: &GlobalOptions) -> ClientConfig {
     config.state_dir = global.state_dir.clone().or_else(default_state_dir);
     if config.state_dir.is_none() && global.trust.is_some() {
         stdio::complain(
-            "ledger-cli: nothing is remembered, so a history that is taken back is not noticed: give --state-dir",
+            "ledger-cli: checkpoints are not stored, so a rollback of the history cannot be detected: specify --state-dir",
         );
         config.forgets_checkpoints = true;
     }
@@ -38,18 +38,18 @@ pub(crate) fn config(global: &GlobalOptions) -> ClientConfig {
     config
 }
 
-/// Reads a trust file. Errors: it cannot be read, or holds no trust bundle.
+/// Reads a trust file. Fails if it is unreadable or not a valid trust bundle.
 pub(crate) fn read_trust_file(path: &Path) -> Result<TrustBundle, Failure> {
     let bytes = files::read(path, BUNDLE_BYTES_MAX).map_err(|error| Failure::file(path, &error))?;
     let bundle = TrustBundle::decode(&bytes);
-    bundle.map_err(|error| Failure::failed(format!("{} is damaged: {error}", path.display())))
+    bundle.map_err(|error| Failure::failed(format!("{} is corrupt: {error}", path.display())))
 }
 
 pub(crate) async fn connect(global: &GlobalOptions) -> Result<Client, Failure> {
     Ok(Client::connect(config(global)).await?)
 }
 
-/// Connects, and resolves the vault on a node's word. Commands that verify use `verified::open`.
+/// Connects, and resolves the vault without verification. Commands that verify use `verified::open`.
 pub(crate) async fn open(
     global: &GlobalOptions,
     choice: &VaultChoice,
@@ -59,7 +59,7 @@ pub(crate) async fn open(
     Ok((client, VaultRef { namespace, vault: VaultId(choice.vault) }))
 }
 
-/// The same for a command that changes the vault.
+/// Like `open`, for a command that modifies the vault.
 pub(crate) async fn open_to_change(
     global: &GlobalOptions,
     choice: &VaultChoice,
@@ -82,8 +82,8 @@ fn default_state_dir() -> Option<PathBuf> {
     base.map(|base| base.join("ledger"))
 }
 
-/// Resolves a namespace. Errors: the text is the number of one and the name of another. While the cluster cannot
-/// resolve names, a number is taken as a number, so that its vaults can still be read.
+/// Resolves a namespace argument. Fails if it is the ID of one namespace and the name of another. If name lookup is
+/// unavailable, a number is treated as an ID, so that its vaults can still be read.
 pub(crate) async fn namespace(client: &Client, text: &str) -> Result<NamespaceId, Failure> {
     match names::namespace(text) {
         NamespaceChoice::Id(id) => Ok(id),
@@ -97,7 +97,7 @@ pub(crate) async fn namespace(client: &Client, text: &str) -> Result<NamespaceId
     }
 }
 
-/// The same for a command that changes something. Errors: also if the cluster cannot resolve names.
+/// Like `namespace`, for a command that modifies data. Also fails if name lookup is unavailable.
 pub(crate) async fn namespace_to_change(
     client: &Client,
     text: &str,
@@ -110,7 +110,7 @@ pub(crate) async fn namespace_to_change(
         Err(error) if error.reason() == Some(&Reason::NamespaceNotFound) => Ok(id),
         Err(error) => {
             let failure = Failure::from(error);
-            let advice = format!("if {id} is its number and not its name, give id:{id}");
+            let advice = format!("if {id} is the namespace's ID and not its name, specify id:{id}");
             Err(Failure::failed(format!("{}; {advice}", failure.message())))
         }
     }
@@ -129,12 +129,12 @@ pub(crate) async fn vaults_to_change(
     Ok(vaults)
 }
 
-/// The number, unless it is also the name of another namespace.
+/// Returns `id`, unless it is also the name of another namespace.
 pub(crate) fn only_one(id: NamespaceId, named: NamespaceId) -> Result<NamespaceId, Failure> {
     if id == named {
         return Ok(id);
     }
     Err(Failure::usage(format!(
-        "{id} is the number of a namespace and the name of namespace {named}: give id:{id} or name:{id}"
+        "{id} is the ID of one namespace and the name of namespace {named}: specify id:{id} or name:{id}"
     )))
 }

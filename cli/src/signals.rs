@@ -1,10 +1,10 @@
-//! SIGINT and SIGTERM, for commands that have something to finish or remove before they exit.
+//! SIGINT and SIGTERM handling, for commands that must finish or clean up before they exit.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
 
-/// A request to terminate.
+/// Listener for termination signals.
 pub(crate) struct Termination {
     interrupt: Signal,
     terminate: Signal,
@@ -14,7 +14,7 @@ impl Termination {
     /// Installs the handlers. From then on these signals no longer kill the process.
     pub(crate) fn listen() -> Result<Termination, Failure> {
         let listen = |kind| {
-            signal(kind).map_err(|error| Failure::system("cannot listen to signals", &error))
+            signal(kind).map_err(|error| Failure::system("failed to install signal handlers", &error))
         };
         let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
         Ok(Termination { interrupt: listen(interrupt)?, terminate: listen(terminate)? })

@@ -1,6 +1,5 @@
-//! Asks all nodes of the cluster at once how they are, also in place of a leader that does not answer.
-//!
-//! Owns the time limit. Must never interpret the answers.
+//! Queries the status of all nodes concurrently, with a short timeout. This is also the fallback when the leader of
+//! `_system` is unresponsive. Callers interpret the responses.
 
 use std::time::Duration;
 
@@ -12,27 +11,28 @@ use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::session;
 
-/// Time limit for all nodes together: in an outage, operators must not wait for it.
+/// Overall timeout for all nodes. It is short because operators need a quick result during an outage.
 const TIME_MAX: Duration = Duration::from_millis(1_600);
-/// How long the leader of `_system` is asked alone. Without this, each question to it would disturb all nodes.
+/// Head start for the leader of `_system` before all nodes are queried. Without it, every request would fan out to all
+/// nodes.
 const LEADER_TIME: Duration = Duration::from_millis(200);
 
-/// Who answered a question to the leader of `_system`.
+/// Outcome of a request to the leader of `_system`.
 pub(crate) enum Answered<T> {
     Leader(T),
-    /// Only other nodes, with their status; the error says why not the leader.
+    /// The leader's error, and the statuses of the other nodes.
     Others(ClientError, Vec<NodeAnswer>),
 }
 
-/// Asks every node that the arguments name, and every node that the answers name. Errors: nobody answers.
+/// Queries every configured node, and every node discovered from the responses. Fails if no node responds.
 pub(crate) async fn ask_all(global: &GlobalOptions) -> Result<(Client, Vec<NodeAnswer>), Failure> {
     let client = Client::unconnected(session::config(global))?;
     let answers = client.ask_nodes(global.deadline.min(TIME_MAX)).await;
     Ok((client, heard(answers)?))
 }
 
-/// Asks the leader of `_system`, and soon all nodes as well, in case it stays silent. Only for questions that change
-/// nothing. Errors: nobody answers.
+/// Sends a read-only request to the leader of `_system`, and hedges it with a delayed status query to all nodes. Fails
+/// if no node responds.
 pub(crate) async fn ask_leader<T, F>(
     global: &GlobalOptions,
     question: impl FnOnce(Client) -> F,
@@ -43,7 +43,7 @@ where
     let client = Client::unconnected(session::config(global))?;
     let time_max = global.deadline.min(TIME_MAX);
     let asked = timeout(time_max, question(client.with_deadline(time_max)));
-    // The leader's answer ends both, as an error would.
+    // The leader's response is returned as `Err`, so that `try_join!` cancels the other future.
     let leader = async {
         let late =
             ClientError::DeadlineExceeded { waited: time_max, outcome_unknown: false, last: None };
@@ -62,12 +62,12 @@ where
     }
 }
 
-/// Errors: nobody answered.
+/// Fails if no node responded.
 fn heard(answers: Vec<NodeAnswer>) -> Result<Vec<NodeAnswer>, Failure> {
     match answers.iter().find_map(|one| Some((one, one.status.as_ref().err()?))) {
         Some((first, error)) if answers.iter().all(|one| one.status.is_err()) => {
             Err(Failure::failed(format!(
-                "no node answers; {}: {error}. Give --addresses with HOST:PORT of a node that runs",
+                "no node responded; {}: {error}; set --addresses to the HOST:PORT of a running node",
                 first.address
             )))
         }

@@ -1,6 +1,4 @@
-//! Creates vaults for the demonstration and the tests.
-//!
-//! Owns the handling of unknown outcomes. Must never return a vault to two callers.
+//! Creates vaults for the demo and the tests, retrying on unknown outcomes. A vault is never returned to two callers.
 
 use ledger_client::{Client, ClientError};
 use ledger_proof::BlockHeader;
@@ -8,8 +6,8 @@ use ledger_types::{NamespaceId, VaultRef};
 
 const ATTEMPTS_MAX: usize = 20;
 
-/// Creates a vault for the caller alone. After an unknown outcome it creates another one, so the namespace may end up
-/// with an unused vault. Errors: the last attempt's.
+/// Creates a vault for exclusive use by the caller. After an unknown outcome it creates another one, so the namespace
+/// may end up with an unused vault. Fails with the error of the last attempt.
 pub async fn make_vault(
     client: &Client,
     namespace: NamespaceId,

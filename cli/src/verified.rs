@@ -1,7 +1,7 @@
-//! What the verifying commands share: name resolution with proofs, and the summary of a verified result.
+//! Shared code of the verifying commands: name resolution with proofs, and the summary of a verified result.
 //!
-//! [`open`] is their way to a vault; `session::open` takes a node's word for the name. [`Context`] prints the query, the
-//! vault and the block time with every result, in both output formats.
+//! These commands resolve a vault with [`open`], whereas `session::open` trusts a node for the name. [`Context`] prints
+//! the query, the vault and the block time with every result, in both output formats.
 
 use ledger_client::{Client, ClientError, Reason};
 use ledger_proof::display::{self, quoted, rfc3339};
@@ -46,7 +46,7 @@ impl Session {
 /// A resolved namespace argument.
 pub(crate) struct Namespace {
     pub(crate) id: NamespaceId,
-    /// Its name, if that was proved.
+    /// The namespace's name, if it was proved.
     pub(crate) name: Option<String>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Namespace {
 pub(crate) enum ResolveError {
     /// The lookup failed, or its proof did.
     Lookup(ClientError),
-    /// The argument is ambiguous, or not the caller's to look up.
+    /// The argument is ambiguous, or the caller is not authorized to resolve it.
     Argument(Failure),
 }
 
@@ -92,8 +92,8 @@ pub(crate) async fn namespace(client: &Client, text: &str) -> Result<Namespace, 
                 Ok(named(id, text))
             }
             Err(ClientError::NamespaceAbsent(_)) => Ok(Namespace { id, name: None }),
-            // A tenant gets no proof that a name is unused. A dishonest node can refuse it too, so the result shows
-            // the proved name of the namespace that is read.
+            // A tenant gets no proof that a name is unused. A dishonest node can also reject the lookup, so the result
+            // shows the proved name of the namespace that is read.
             Err(error) if error.reason() == Some(&Reason::NotPermitted) => {
                 Ok(Namespace { id, name: client.verified_namespace_name(id).await? })
             }
@@ -102,11 +102,11 @@ pub(crate) async fn namespace(client: &Client, text: &str) -> Result<Namespace, 
     }
 }
 
-/// What is shown with a result besides the content of its proof.
+/// Information shown with a result in addition to the content of its proof.
 pub(crate) struct Context {
     /// The proved name of the vault's namespace. Saved proofs have none.
     pub(crate) namespace_name: Option<String>,
-    /// Which signatures count.
+    /// Description of the signature threshold or trust bundle that was applied.
     pub(crate) rule: String,
 }
 
@@ -125,12 +125,12 @@ impl Context {
         )
     }
 
-    /// Who signed, and when; `signed_at` is in Unix seconds.
+    /// Describes the number of signers and the signing time. `signed_at` is in Unix seconds.
     pub(crate) fn signatures(&self, signers: usize, signed_at: u64) -> String {
         format!("{signers} of its voters signed at {} ({})", rfc3339(signed_at), self.rule)
     }
 
-    /// The JSON fields that all results under a block have.
+    /// Returns the JSON fields that all verified results share.
     pub(crate) fn json(&self, query: &str, block: &VerifiedBlock) -> Value {
         json!({
             "query": query,
@@ -157,12 +157,12 @@ pub(crate) fn vault_text(vault: VaultRef, namespace_name: Option<&str>) -> Strin
     }
 }
 
-/// A name as the first cell of a row. It is quoted if the row could pass for a summary line.
+/// Formats a name as the first cell of a row. It is quoted if the row could be mistaken for a summary line.
 pub(crate) fn name_cell(name: &str) -> String {
     if name.contains(SUMMARY_MARK) { quoted(name) } else { name.to_owned() }
 }
 
-/// The value of a present key as a cell. It is quoted if it could pass for the state of a key that is not present.
+/// Formats the value of a present key as a cell. It is quoted if it could be mistaken for an absent or expired key.
 pub(crate) fn value_cell(value: &[u8]) -> String {
     match output::value_text(value) {
         text if text.is_empty() => "present".to_owned(),

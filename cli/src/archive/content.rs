@@ -1,7 +1,6 @@
-//! What a vault holds, computed from its blocks.
+//! Materializes the entities and relationships of a vault by replaying its blocks.
 //!
-//! Owns the effect of committed operations on entities and relationships. Must never check a condition: a committed
-//! transaction has met its own.
+//! Conditions are not evaluated, because a committed transaction has already satisfied them.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +13,19 @@ use ledger_types::{Operation, Outcome, StateKey};
 pub(crate) struct Item {
     /// The value; empty for a relationship.
     pub(crate) value: Vec<u8>,
-    /// Unix seconds from which it counts as absent; 0 for never.
+    /// Expiry time in Unix seconds; 0 for never.
     pub(crate) expires_at: u64,
 }
 
-/// The keys that blocks have touched, and what they hold now. `None` for a key that was removed.
+/// Current state of the keys that the replayed blocks modified. `None` marks a deleted key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Content {
-    /// By state key; relationships by their resource.
+    /// Items by state key. Relationships use their by-resource key.
     pub(crate) items: BTreeMap<StateKey, Option<Item>>,
 }
 
 impl Content {
-    /// Applies the operations of a block whose keys `wanted` accepts.
+    /// Applies the block's operations on the keys that `wanted` accepts.
     pub(crate) fn apply(&mut self, block: SavedBlock, wanted: impl Fn(&StateKey) -> bool) {
         let operations = block.transactions.into_iter().flat_map(|one| one.operations);
         for applied in operations {
@@ -51,7 +50,7 @@ impl Content {
         }
     }
 
-    /// Drops what has expired at this Unix second, and what was removed.
+    /// Returns the items that are neither deleted nor expired at `now_s` (Unix seconds).
     pub(crate) fn into_present(self, now_s: u64) -> impl Iterator<Item = (StateKey, Item)> {
         let present = move |item: &Item| item.expires_at == 0 || item.expires_at > now_s;
         self.items
@@ -60,7 +59,7 @@ impl Content {
     }
 }
 
-/// The operation that gives a key this content.
+/// Returns the operation that sets `key` to `item`, or deletes it for `None`.
 pub(crate) fn operation(key: &StateKey, item: Option<Item>) -> Option<Operation> {
     if let Some((resource, relation, subject)) = StateKey::as_relationship(key.as_bytes()) {
         let [resource, relation, subject] = [resource, relation, subject].map(str::to_owned);

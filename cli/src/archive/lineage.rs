@@ -1,15 +1,15 @@
-//! Whether the trust bundle of a snapshot is one of the cluster whose trust bundle the user has.
+//! Verifies that a snapshot's trust bundle belongs to the same cluster as the user's trust bundle.
 //!
-//! Owns the comparison of the two, and the way from one to the other: the blocks of `_system` have the proofs with which
-//! its voters vouched for the next ones. Must never accept a bundle because it names known voters: whoever forges one can
-//! list their public keys, and a former voter may help.
+//! The blocks of `_system` contain bundle links: proofs with which each voter set endorsed its successor. Following
+//! them leads from the trusted bundle to the claimed one. A bundle is never accepted merely because it lists known
+//! voters: a forger can copy their public keys, and a former voter may collude.
 
 use ledger_proof::bundle_link::follow_link;
 use ledger_proof::system_entity::bundle_link_key;
 use ledger_proof::{AppliedOperation, SavedBlock, TrustBundle, VerifiedRead};
 use ledger_types::Operation;
 
-/// The way from a trusted bundle to the one that a snapshot claims.
+/// Chain of trust from a trusted bundle to the bundle that a snapshot claims.
 pub(super) struct Lineage<'a> {
     claimed: &'a TrustBundle,
     newest: TrustBundle,
@@ -17,13 +17,13 @@ pub(super) struct Lineage<'a> {
 }
 
 impl<'a> Lineage<'a> {
-    /// Begins with what the user trusts.
+    /// Starts from the user's trusted bundle.
     pub(super) fn new(trusted: &TrustBundle, claimed: &'a TrustBundle) -> Lineage<'a> {
         let is_proved = convinces(claimed, trusted);
         Lineage { claimed, newest: trusted.clone(), is_proved }
     }
 
-    /// Follows the links that a block of `_system` stored. They need no other proof than themselves.
+    /// Follows the bundle links stored in a block of `_system`. Links are self-authenticating.
     pub(super) fn follow(&mut self, block: &SavedBlock) {
         let operations = block.transactions.iter().flat_map(|transaction| &transaction.operations);
         for applied in operations {
@@ -50,14 +50,13 @@ impl<'a> Lineage<'a> {
         }
     }
 
-    /// True if the claimed bundle is one of the same cluster.
+    /// True if the claimed bundle is proved to belong to the same cluster.
     pub(super) fn is_proved(&self) -> bool {
         self.is_proved
     }
 }
 
-/// True if whatever the voters of `bundle` sign would also convince those who trust `trusted`: enough of the signatures are
-/// of voters in both.
+/// True if every signing quorum of `bundle` contains a signing quorum of `trusted`.
 fn convinces(bundle: &TrustBundle, trusted: &TrustBundle) -> bool {
     let is_known = |key: [u8; 32]| trusted.voters.iter().any(|other| other.public_key == key);
     let strangers = bundle.voters.iter().filter(|voter| !is_known(voter.public_key)).count();
@@ -96,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn known_keys_beside_others_make_no_known_cluster() {
+    fn lineage_rejects_known_keys_mixed_with_unknown_keys() {
         let trusted = bundle(Threshold::Majority, &[1, 2, 3]);
         for (keys, is_same) in [
             (&[1, 2, 3][..], true),
@@ -115,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn later_voters_are_found_by_the_links_in_the_snapshot() {
+    fn lineage_follows_bundle_links_to_later_voters() {
         let vectors = include_str!("../../../proof/vectors/bundle_link.json");
         let vectors: Vec<Value> = serde_json::from_str(vectors).unwrap();
         let bytes = |value: &Value| hex::decode(value.as_str().unwrap()).unwrap();
@@ -129,7 +128,7 @@ mod tests {
             };
             let mut lineage = Lineage { claimed: &next, newest: trusted, is_proved: false };
             lineage.take("bundle-link/3", &bytes(&vector["link"]));
-            assert!(!lineage.is_proved(), "it is not the next one");
+            assert!(!lineage.is_proved(), "the link is not the next in sequence");
             lineage.take(&bundle_link_key(2), &bytes(&vector["link"]));
             assert_eq!(lineage.is_proved(), is_sound, "{}", vector["name"]);
             accepted += u32::from(is_sound);

@@ -1,8 +1,9 @@
-//! Reads a snapshot as a stream and checks it on the way.
+//! Streaming reader and verifier for backup archives.
 //!
-//! Owns the order in which its files must come, and the comparison with the manifest: exactly what a writer wrote is
-//! accepted. Must never hand out a part that it has not checked, except that a vault's blocks are compared with their
-//! signatures when the last of them is there: whoever acts on blocks reads the file twice.
+//! The reader is strict: it enforces the order of the entries and compares them with the manifest, so it accepts only
+//! what the writer produces. Every part is verified before it is yielded, with one exception: the blocks of a vault can
+//! only be checked against the signed checkpoint after the last one. Callers that act on blocks therefore read the
+//! archive twice.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read};
@@ -27,37 +28,37 @@ use super::{
 };
 
 const BUFFER_BYTES: usize = 256 * 1024;
-/// Bytes of a tar block, of which an empty one is left when the first of two has ended the archive.
+/// Size of a tar block. An archive ends with two zero blocks, and the tar reader consumes only the first.
 const TAR_BLOCK_BYTES: usize = 512;
 
-/// Why a snapshot is not accepted.
+/// Reason why a snapshot was rejected.
 #[derive(Debug, Error)]
 pub(crate) enum Fault {
     /// The file cannot be read.
     #[error(transparent)]
     File(io::Error),
-    /// It is no snapshot, or one of another format.
-    #[error("it is not a snapshot that this release reads: {0}")]
+    /// The file is not a snapshot, or has an unsupported format version.
+    #[error("not a snapshot, or unsupported snapshot format: {0}")]
     Foreign(String),
-    /// Something is missing or was changed.
-    #[error("it is damaged: {0}")]
+    /// An entry is missing or was modified.
+    #[error("snapshot is corrupt: {0}")]
     Damaged(String),
-    /// A proof in it does not hold.
-    #[error("{what} is not proved: {source}")]
+    /// A proof failed verification.
+    #[error("failed to verify {what}: {source}")]
     Unproved {
-        /// What the proof is about.
+        /// Name of the proof's entry.
         what: String,
-        /// Why it does not hold.
+        /// The verification error.
         source: VerificationError,
     },
-    /// It was made in another cluster than the given trust bundle.
+    /// The snapshot was not signed by the cluster of the given trust bundle.
     #[error(
-        "it is signed by another cluster than the given trust bundle names, or by earlier voters of it: use a trust file \
-         of that time"
+        "snapshot is signed by another cluster, or by earlier voters than those in the trust bundle: use a trust \
+         file from the time of the snapshot"
     )]
     Untrusted,
-    /// Whoever gets the parts wants no more.
-    #[error("the reading was given up")]
+    /// The consumer stopped reading.
+    #[error("read was cancelled")]
     Stopped,
 }
 
@@ -77,31 +78,32 @@ impl Fault {
     }
 }
 
-/// A part of a snapshot, in the order of the file.
+/// An event from reading a snapshot, in archive order.
 #[derive(Debug)]
 pub(crate) enum Part {
-    /// A vault begins.
+    /// Start of a vault.
     Vault(VaultPlace),
-    /// Its next blocks, in the form in which they are sent, and decoded.
+    /// The vault's next blocks, both in wire encoding and decoded.
     Blocks(Vec<(Vec<u8>, SavedBlock)>),
-    /// It ends, and its blocks are the signed ones. With the hash of the signed checkpoint's text. Does not come for a
-    /// vault that was deleted before all of it was written.
+    /// End of a vault whose blocks match its signed checkpoint, with the hash of the checkpoint's text. Not emitted for
+    /// a vault that was deleted during the backup.
     End(VaultSummary, ledger_types::Digest),
 }
 
-/// A snapshot that was read to its end.
+/// A fully read and verified snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
     pub(crate) manifest: Manifest,
-    /// The bundle whose voters signed it.
+    /// The trust bundle whose voters signed the snapshot.
     pub(crate) bundle: TrustBundle,
-    /// Length of each vault's largest block in bytes, in the form in which it is sent.
+    /// Encoded size of each vault's largest block, in bytes.
     pub(crate) largest_blocks: BTreeMap<VaultRef, usize>,
     /// Header of each vault's last block.
     pub(crate) last_headers: BTreeMap<VaultRef, BlockHeader>,
 }
 
-/// Reads and checks a whole snapshot, and hands out its parts. With a trust bundle, it must be that cluster's.
+/// Reads and verifies a snapshot, and passes each part to `take`. If `trusted` is given, the snapshot must come from
+/// that cluster.
 pub(crate) fn read(
     input: impl Read,
     trusted: Option<&TrustBundle>,
@@ -109,10 +111,10 @@ pub(crate) fn read(
 ) -> Result<Snapshot, Fault> {
     let file = BufReader::with_capacity(BUFFER_BYTES, input);
     let mut archive = tar::Archive::new(GzDecoder::new(file));
-    // Otherwise the library itself reads some headers into memory, however long they are.
+    // Without raw mode, the tar crate buffers extension headers of unbounded size.
     let entries = archive.entries().map_err(Fault::of_read)?.raw(true);
     let snapshot = Files { entries, peeked: None }.snapshot(trusted, take)?;
-    // Both layers must end here.
+    // Neither the tar nor the gzip layer may have trailing data.
     let mut rest = Vec::new();
     let mut decoder = archive.into_inner();
     (&mut decoder)
@@ -122,15 +124,15 @@ pub(crate) fn read(
     let mut file = decoder.into_inner();
     let is_at_end = file.fill_buf().map_err(Fault::File)?.is_empty();
     if rest != [0; TAR_BLOCK_BYTES] || !is_at_end {
-        return Err(Fault::Damaged("something follows its end".to_owned()));
+        return Err(Fault::Damaged("trailing data after the end of the archive".to_owned()));
     }
     Ok(snapshot)
 }
 
-/// The files of the archive, in order.
+/// The entries of the archive, in order.
 struct Files<'a, R: Read> {
     entries: tar::Entries<'a, R>,
-    /// A file that was read before it was wanted.
+    /// One entry of lookahead.
     peeked: Option<(String, Vec<u8>)>,
 }
 
@@ -139,14 +141,14 @@ impl<R: Read> Files<'_, R> {
         if let Some(peeked) = self.peeked.take() {
             return Ok(peeked);
         }
-        let ended = || Fault::Damaged("it ends too early".to_owned());
+        let ended = || Fault::Damaged("unexpected end of archive".to_owned());
         let mut entry = self.entries.next().ok_or_else(ended)?.map_err(Fault::of_read)?;
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let size = entry.size();
         let is_ours =
             header(&name, size).is_ok_and(|ours| ours.as_bytes() == entry.header().as_bytes());
         if !is_ours || size > FILE_BYTES_MAX {
-            return Err(Fault::Damaged(format!("{name:?} is no file of a snapshot")));
+            return Err(Fault::Damaged(format!("invalid header or size of entry {name:?}")));
         }
         let mut bytes = Vec::new();
         entry.read_to_end(&mut bytes).map_err(Fault::of_read)?;
@@ -156,7 +158,7 @@ impl<R: Read> Files<'_, R> {
     fn expect(&mut self, name: &str) -> Result<Vec<u8>, Fault> {
         match self.next()? {
             (found, bytes) if found == name => Ok(bytes),
-            (found, _) => Err(Fault::Damaged(format!("{found:?} is where {name:?} must be"))),
+            (found, _) => Err(Fault::Damaged(format!("expected entry {name:?}, found {found:?}"))),
         }
     }
 
@@ -167,13 +169,13 @@ impl<R: Read> Files<'_, R> {
     ) -> Result<Snapshot, Fault> {
         let foreign = |error: &dyn std::fmt::Display| Fault::Foreign(error.to_string());
         let bytes = self.expect(HEAD).map_err(|fault| match fault {
-            // That says nothing about its content.
+            // An I/O error says nothing about the format.
             Fault::File(_) => fault,
             fault => foreign(&fault),
         })?;
         let head: Head = serde_json::from_slice(&bytes).map_err(|error| foreign(&error))?;
         if head.format != FORMAT || json(&head) != bytes {
-            return Err(Fault::Foreign(format!("its format is {}", head.format)));
+            return Err(Fault::Foreign(format!("format version {}", head.format)));
         }
         let bytes = self.expect(BUNDLE)?;
         let bundle = TrustBundle::decode(&bytes).map_err(|error| Fault::decode(BUNDLE, &error))?;
@@ -192,7 +194,7 @@ impl<R: Read> Files<'_, R> {
             }
             let vault = vault_of(&name);
             if vault.is_some() && last >= vault {
-                return Err(Fault::Damaged(format!("{name:?} is out of order")));
+                return Err(Fault::Damaged(format!("entry {name:?} is out of order")));
             }
             last = vault;
             self.peeked = Some((name, bytes));
@@ -213,7 +215,7 @@ impl<R: Read> Files<'_, R> {
             }
         };
         if vaults.is_empty() {
-            return Err(Fault::Damaged("it has no vault, not even _system".to_owned()));
+            return Err(Fault::Damaged("the _system vault is missing".to_owned()));
         }
         let manifest = Manifest {
             created_at: head.created_at,
@@ -224,15 +226,15 @@ impl<R: Read> Files<'_, R> {
             vaults,
         };
         if json(&manifest) != written {
-            return Err(Fault::Damaged("the manifest does not describe it".to_owned()));
+            return Err(Fault::Damaged("the manifest does not match the content".to_owned()));
         }
         if self.entries.next().is_some() {
-            return Err(Fault::Damaged("a file follows the manifest".to_owned()));
+            return Err(Fault::Damaged("unexpected entry after the manifest".to_owned()));
         }
         Ok(Snapshot { manifest, bundle, largest_blocks, last_headers })
     }
 
-    /// Reads a vault; `None` if it was deleted before all of it was written.
+    /// Reads one vault. Returns `None` if it was deleted during the backup.
     fn vault(
         &mut self,
         bundle: &TrustBundle,
@@ -241,7 +243,7 @@ impl<R: Read> Files<'_, R> {
     ) -> Result<Option<VaultSummary>, Fault> {
         let (name, bytes) = self.next()?;
         let vault =
-            vault_of(&name).ok_or_else(|| Fault::Damaged(format!("{name:?} is unknown")))?;
+            vault_of(&name).ok_or_else(|| Fault::Damaged(format!("unexpected entry {name:?}")))?;
         let mut proofs = Vec::new();
         let place = match name.ends_with("/place.proof") {
             true => {
@@ -253,14 +255,14 @@ impl<R: Read> Files<'_, R> {
                 let log_epoch = bundle.system_log_epoch;
                 VaultPlace { log_epoch, ..VaultPlace::default() }
             }
-            false => return Err(Fault::Damaged(format!("the place of vault {vault} is missing"))),
+            false => return Err(Fault::Damaged(format!("place.proof of vault {vault} is missing"))),
         };
         let tip = format!("{}/tip.proof", folder(vault));
         let proof = self.expect(&tip)?;
         proofs.push(sha256(&proof));
         let signed = tip_values(&proof, bundle, vault, &tip)?.proved.block.checkpoint;
         let text_hash = checkpoint_hash(&signed)
-            .ok_or_else(|| Fault::Damaged(format!("{tip}: it has no checkpoint")))?;
+            .ok_or_else(|| Fault::Damaged(format!("{tip}: the checkpoint is missing")))?;
         take(Part::Vault(place.clone()))?;
         let (mut chain, mut chunks, mut largest) = (Chain::new(vault, signed), Vec::new(), 0);
         while chain.size() < chain.signed_size() {
@@ -283,14 +285,14 @@ impl<R: Read> Files<'_, R> {
     }
 }
 
-/// The vault that a file belongs to.
+/// Returns the vault that an entry belongs to.
 fn vault_of(name: &str) -> Option<VaultRef> {
     let mut parts = name.strip_prefix("vaults/")?.split('/');
     let vault = VaultRef::new(parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
     name.starts_with(&format!("{}/", folder(vault))).then_some(vault)
 }
 
-/// The blocks of a file, each with its bytes.
+/// Decodes the blocks of a chunk, and returns each with its encoded bytes.
 fn blocks(bytes: &[u8], chain: &mut Chain) -> Result<Vec<(Vec<u8>, SavedBlock)>, String> {
     let (mut reader, mut blocks) = (Reader::new(bytes), Vec::new());
     while reader.remaining() > 0 {
@@ -299,10 +301,11 @@ fn blocks(bytes: &[u8], chain: &mut Chain) -> Result<Vec<(Vec<u8>, SavedBlock)>,
         chain.add(&block)?;
         blocks.push((bytes[start..bytes.len() - reader.remaining()].to_vec(), block));
     }
-    if blocks.is_empty() { Err("a file of blocks is empty".to_owned()) } else { Ok(blocks) }
+    if blocks.is_empty() { Err("empty chunk of blocks".to_owned()) } else { Ok(blocks) }
 }
 
-/// The values in a saved proof of a vault. Its signatures may be old: they are as old as the snapshot.
+/// Verifies a saved proof of a vault and returns its values. Freshness is not checked, because the signatures are as
+/// old as the snapshot.
 fn tip_values(
     proof: &[u8],
     bundle: &TrustBundle,
@@ -314,10 +317,10 @@ fn tip_values(
     let verified = SavedProof::decode(proof).and_then(|proof| proof.verify(bundle, TimeRule::Any));
     let values = verified.map_err(unproved)?.into_values();
     let values = values.filter(|values| values.vault == vault && values.at_height.is_none());
-    values.ok_or_else(|| Fault::Damaged(format!("{name} proves something else")))
+    values.ok_or_else(|| Fault::Damaged(format!("{name} is not a proof of the vault's latest state")))
 }
 
-/// The same for exactly these entities of `_system`.
+/// Like `tip_values`, for a proof of exactly these `_system` entities.
 fn proved(
     proof: &[u8],
     bundle: &TrustBundle,
@@ -328,7 +331,7 @@ fn proved(
     let keys: Vec<StateKey> = keys.iter().map(|key| StateKey::entity(key)).collect();
     match values.keys == keys {
         true => Ok(values.proved.values),
-        false => Err(Fault::Damaged(format!("{name} is about other keys"))),
+        false => Err(Fault::Damaged(format!("{name} covers the wrong keys"))),
     }
 }
 
@@ -337,22 +340,22 @@ fn entity<E: SystemEntity>(values: &[VerifiedValue], place: usize, name: &str) -
         Some(VerifiedValue::Present { value, .. }) => {
             E::decode(value).map_err(|error| Fault::decode(name, &error))
         }
-        _ => Err(Fault::Damaged(format!("{name} proves that something is missing"))),
+        _ => Err(Fault::Damaged(format!("{name} shows that a required entity is absent"))),
     }
 }
 
-/// The keys that prove which cluster it is, and which namespace IDs it has used.
+/// Returns the `_system` keys of the cluster entity and of the namespace ID sequence.
 pub(crate) fn cluster_keys() -> [String; 2] {
     [CLUSTER_KEY.to_owned(), sequence_key("namespace")]
 }
 
-/// The keys that prove a vault's place: its namespace, itself, and the counter of the namespace's vault IDs.
+/// Returns the `_system` keys that describe a vault: its namespace, the vault, and the namespace's vault ID sequence.
 pub(crate) fn place_keys(vault: VaultRef) -> [String; 3] {
     let counter = sequence_key(&format!("vault/{}", vault.namespace));
     [namespace_key(vault.namespace), vault_key(vault), counter]
 }
 
-/// A vault's place from these three entities.
+/// Builds a `VaultPlace` from the three entities of `place_keys`.
 pub(crate) fn place_of(
     namespace: &NamespaceEntity,
     entity: &VaultEntity,
@@ -379,7 +382,7 @@ fn place(
     Ok(place_of(&namespace, &vault, entity(&values, 2, name)?))
 }
 
-/// Hash of a signed checkpoint's text, by which a restored chain names it.
+/// Returns the hash of a signed checkpoint's text, which a restored chain uses to refer to it.
 fn checkpoint_hash(signed: &ledger_proof::VerifiedCheckpoint) -> Option<ledger_types::Digest> {
     let note = ledger_proof::SignedNote::parse(&signed.note).ok()?;
     Some(note.checkpoint().ok()?.text_hash())

@@ -1,6 +1,6 @@
-//! Writes a snapshot as a stream: nothing is held in memory but a file of blocks and the manifest.
+//! Streaming writer for backup archives. It buffers only one chunk of blocks and the manifest.
 //!
-//! Must never write a block that does not belong to the signed checkpoint: what is read back is compared with it.
+//! Blocks are verified against the signed checkpoint while they are written, because the reader rejects any mismatch.
 
 use std::io::{self, Write};
 
@@ -27,12 +27,12 @@ pub(crate) struct VaultWriter {
     chain: Chain,
     proofs: Vec<String>,
     chunks: Vec<ChunkSummary>,
-    /// Blocks that are not in a file yet.
+    /// Encoded blocks that have not been flushed to a chunk.
     pending: Vec<u8>,
     pending_blocks: u64,
 }
 
-/// The header of a file in the archive: always the same for the same name and size.
+/// Returns the tar header of an entry. It is a deterministic function of name and size.
 pub(super) fn header(name: &str, size: u64) -> io::Result<tar::Header> {
     let mut header = tar::Header::new_ustar();
     header.set_path(name)?;
@@ -47,7 +47,7 @@ pub(super) fn header(name: &str, size: u64) -> io::Result<tar::Header> {
 }
 
 impl<W: Write> SnapshotWriter<W> {
-    /// Begins a snapshot with what is needed to check the rest.
+    /// Starts a snapshot by writing the entries that are needed to verify the rest.
     pub(crate) fn new(
         out: W,
         head: &Head,
@@ -64,7 +64,7 @@ impl<W: Write> SnapshotWriter<W> {
         Ok(writer)
     }
 
-    /// Begins a vault, of which `chain` knows the signed checkpoint. `_system` has no place of its own to prove.
+    /// Starts a vault whose signed checkpoint is in `chain`. `_system` has no `place.proof`.
     pub(crate) fn begin(
         &mut self,
         place: VaultPlace,
@@ -82,7 +82,7 @@ impl<W: Write> SnapshotWriter<W> {
         Ok(VaultWriter { place, chain, proofs: hashes, chunks, pending, pending_blocks: 0 })
     }
 
-    /// Adds a block, given its canonical bytes. Errors: it cannot be written; it is not the vault's next one.
+    /// Appends a block, given in canonical encoding. Fails on an I/O error, or if it is not the vault's next block.
     pub(crate) fn block(
         &mut self,
         vault: &mut VaultWriter,
@@ -98,7 +98,7 @@ impl<W: Write> SnapshotWriter<W> {
         if vault.pending.len() < CHUNK_BYTES { Ok(()) } else { self.chunk(vault) }
     }
 
-    /// Ends a vault. Errors: its blocks are not those of its signed checkpoint.
+    /// Finishes a vault. Fails if its blocks do not match its signed checkpoint.
     pub(crate) fn end(&mut self, mut vault: VaultWriter) -> io::Result<VaultSummary> {
         if vault.pending_blocks > 0 {
             self.chunk(&mut vault)?;
@@ -107,17 +107,17 @@ impl<W: Write> SnapshotWriter<W> {
         summary(place, &chain, (proofs, chunks)).map_err(io::Error::other)
     }
 
-    /// Leaves a vault out whose other blocks cannot be had any more.
+    /// Marks a vault as deleted because its remaining blocks are no longer available.
     pub(crate) fn abandon(&mut self, vault: &VaultWriter) -> io::Result<()> {
         self.file(&deleted_name(vault.place.vault_ref()), &[])
     }
 
-    /// SHA-256 of the first two proofs, for the manifest.
+    /// Returns the SHA-256 digests of the trust bundle and the cluster proof, for the manifest.
     pub(crate) fn proofs(&self) -> [String; 2] {
         self.proofs.clone()
     }
 
-    /// Ends the snapshot, and returns the writer below with the measure of what went through it.
+    /// Finishes the snapshot. Returns the underlying writer, and the size and digest of the output.
     pub(crate) fn finish(mut self, manifest: &Manifest) -> io::Result<(W, Measure)> {
         self.file(MANIFEST, &json(manifest))?;
         let out = self.tar.into_inner()?.finish()?;
@@ -139,7 +139,7 @@ impl<W: Write> SnapshotWriter<W> {
     }
 }
 
-/// A value as it stands in a file: one form only.
+/// Serializes a value in the archive's canonical JSON form.
 pub(super) fn json(value: &impl serde::Serialize) -> Vec<u8> {
     let mut bytes = serde_json::to_vec_pretty(value).expect("strings and numbers are JSON");
     bytes.push(b'\n');
@@ -154,7 +154,7 @@ pub(super) fn chunk_summary(blocks: u64, bytes: &[u8]) -> ChunkSummary {
     ChunkSummary { blocks, bytes: bytes.len() as u64, sha256: sha256(bytes) }
 }
 
-/// What the manifest says about a vault. Errors: its blocks are not the signed ones.
+/// Returns the manifest entry of a vault. Fails if its blocks do not match the signed checkpoint.
 pub(super) fn summary(
     place: VaultPlace,
     chain: &Chain,

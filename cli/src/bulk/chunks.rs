@@ -1,7 +1,7 @@
-//! A file of items as numbered chunks.
+//! Splits an import file into numbered chunks.
 //!
-//! The same file and chunk size must always give the same chunks: a resumed import relies on it. Must never accept part
-//! of a line.
+//! Chunking is deterministic for a given file and chunk size, which a resumed import relies on. A truncated line is
+//! never accepted as an item.
 
 use std::io::{BufRead as _, BufReader, Error, ErrorKind, Read};
 
@@ -11,33 +11,33 @@ use super::csv::{Dialect, FirstRow};
 use super::items::{self, Fault, Item};
 use crate::bulk::FileFormat;
 
-/// Longest line, in bytes: a value of maximum size with every byte escaped.
+/// Maximum line length in bytes: enough for a value of maximum size with every byte escaped.
 const LINE_BYTES_MAX: u64 = 8 * 1024 * 1024;
-/// A chunk ends with the item that brings it to this many bytes.
+/// Target chunk size in bytes. A chunk ends with the item that reaches it.
 const CHUNK_BYTES: usize = 1024 * 1024;
 const BUFFER_BYTES: usize = 256 * 1024;
-/// Byte order mark that some programs write before UTF-8. It belongs to no item.
+/// UTF-8 byte order mark, which some programs write at the start of a file. It is skipped.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// A line that is not a valid item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct BadLine {
-    /// Starts at 1.
+    /// Line number, starting at 1.
     pub(crate) line: u64,
     pub(crate) fault: Fault,
-    /// The line itself, truncated to the longest allowed length.
+    /// The raw line, truncated to the maximum line length.
     pub(crate) text: Vec<u8>,
-    /// With the first bad line: the file's heading, which may determine the line's meaning.
+    /// The CSV header, set on the first invalid line only. It determines the column order.
     pub(crate) heading: Option<Vec<u8>>,
 }
 
 /// Items that are imported as one transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Chunk {
-    /// Starts at 1.
+    /// Chunk number, starting at 1.
     pub(crate) number: u64,
     pub(crate) items: ImportChunk,
-    /// Offset of its end in the file.
+    /// File offset of the end of the chunk.
     pub(crate) end: u64,
 }
 
@@ -47,13 +47,13 @@ impl Chunk {
     }
 }
 
-/// The chunks of a file, from its beginning.
+/// Reads the chunks of a file in order.
 pub(crate) struct Chunks<R> {
     reader: BufReader<R>,
     format: FileFormat,
     /// CSV dialect, known after the first row.
     dialect: Option<Dialect>,
-    /// The heading, until it is reported with the first bad line.
+    /// The CSV header, kept until it is reported with the first invalid line.
     heading: Option<Vec<u8>>,
     items_max: usize,
     number: u64,
@@ -77,8 +77,8 @@ impl<R: Read> Chunks<R> {
         }
     }
 
-    /// The next chunk; `None` at the end. Invalid lines go to `bad`. Errors: the file cannot be read, or its first line
-    /// does not determine the format.
+    /// Returns the next chunk, or `None` at the end of the file. Invalid lines are passed to `bad`. Fails on an I/O
+    /// error, or if the CSV dialect cannot be detected from the first line.
     pub(crate) fn next(
         &mut self,
         bad: &mut dyn FnMut(BadLine) -> std::io::Result<()>,
@@ -119,14 +119,14 @@ impl<R: Read> Chunks<R> {
         Ok(Some(Chunk { number: self.number, items, end: self.end }))
     }
 
-    /// Parses the line in the buffer. `None` for an empty line or a heading.
+    /// Parses the buffered line. Returns `None` for an empty line or a header.
     fn read_item(&mut self) -> std::io::Result<Result<Option<Item>, Fault>> {
         let text = match std::str::from_utf8(&self.buffer) {
             Ok(text) if text.trim().is_empty() => return Ok(Ok(None)),
             Ok(text) => text,
             Err(error) => {
                 let byte = error.valid_up_to() + 1;
-                return Ok(Err(Fault::new("line", format!("is not UTF-8 from byte {byte} on"))));
+                return Ok(Err(Fault::new("line", format!("is not valid UTF-8 at byte {byte}"))));
             }
         };
         if self.format == FileFormat::Jsonl {
@@ -152,8 +152,8 @@ impl<R: Read> Chunks<R> {
         Ok(read.and_then(|row| row.map(items::relationship).transpose()))
     }
 
-    /// Reads a line into the buffer, without its end. `None` at the end of the file; false if the line was too long and
-    /// its rest was skipped.
+    /// Reads a line into the buffer, without its terminator. Returns `None` at the end of the file, and false if the
+    /// line was too long and was truncated.
     fn read_line(&mut self) -> std::io::Result<Option<bool>> {
         self.buffer.clear();
         let mut limited = (&mut self.reader).take(LINE_BYTES_MAX);
@@ -177,7 +177,7 @@ impl<R: Read> Chunks<R> {
             let is_utf_16 =
                 [[0xff, 0xfe], [0xfe, 0xff]].iter().any(|mark| self.buffer.starts_with(mark));
             if is_utf_16 || self.buffer.contains(&0) {
-                let what = "is UTF-16: save it as UTF-8, which spreadsheets call CSV UTF-8";
+                let what = "file is UTF-16; save it as UTF-8 (\"CSV UTF-8\" in spreadsheets)";
                 return Err(Error::new(ErrorKind::InvalidData, what));
             }
         }
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_of_encodings_are_no_text() {
+    fn encoding_skips_utf8_bom_and_rejects_utf16() {
         let csv = "\u{feff}resource,relation,subject\r\ndoc:1,viewer,user:a\r\n";
         let (found, bad) = chunks(csv, 9);
         assert_eq!((found[0].len(), bad.len()), (1, 0));
@@ -234,20 +234,20 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_does_not_say_how_to_read_it_is_not_read_in_part() {
+    fn invalid_first_row_rejects_whole_file() {
         let error = read(b"subject,relation,object\na:1,r,b:2\n", FileFormat::Csv, 9).unwrap_err();
-        assert!(error.to_string().contains("line 1: column 3: is called `object`"), "{error}");
+        assert!(error.to_string().contains("line 1: column 3: has the unknown name `object`"), "{error}");
         let error = read(b"Gr\xf6\xdfe,r,s\na:1,r,b:2\n", FileFormat::Csv, 9).unwrap_err();
-        assert!(error.to_string().contains("line 1: line: is not UTF-8 from byte 3"), "{error}");
+        assert!(error.to_string().contains("line 1: line: is not valid UTF-8 at byte 3"), "{error}");
         let (_, bad) = read(b"a:1,r,b:2\na:1,r,b\xfc\n", FileFormat::Csv, 9).unwrap();
-        assert_eq!((bad[0].line, &*bad[0].fault.problem), (2, "is not UTF-8 from byte 8 on"));
+        assert_eq!((bad[0].line, &*bad[0].fault.problem), (2, "is not valid UTF-8 at byte 8"));
         let (_, bad) = chunks("subject,relation,resource\nuser:a,viewer\n,viewer,doc:1\n", 9);
         let headings: Vec<Option<&[u8]>> = bad.iter().map(|bad| bad.heading.as_deref()).collect();
         assert_eq!(headings, [Some(&b"subject,relation,resource"[..]), None]);
     }
 
     #[test]
-    fn every_good_line_is_in_one_chunk_and_every_bad_line_is_reported() {
+    fn chunks_contain_valid_lines_and_report_invalid_lines() {
         let text = "resource,relation,subject\na,r,1\nbad\na,r,2\r\n\na,,3\na,r,4\na,r,5";
         let (found, bad) = chunks(text, 3);
         let subjects: Vec<Vec<&str>> = found

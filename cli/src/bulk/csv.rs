@@ -1,7 +1,7 @@
-//! Relationships as CSV rows (RFC 4180), as people, programs and spreadsheets write them.
+//! CSV reader and writer for relationships (RFC 4180), including common spreadsheet dialects.
 //!
-//! Owns what a file's first row says about the others. Must never guess: a row that is ambiguous is refused. The `csv`
-//! crate is not used because it accepts a quote anywhere in a field and does not report which fields were quoted.
+//! The delimiter and column order are detected from the first row. An ambiguous row is rejected, never guessed at. The
+//! `csv` crate is not used because it accepts a quote anywhere in a field and does not report which fields were quoted.
 
 use std::io::Write;
 
@@ -10,25 +10,25 @@ use ledger_types::printable;
 
 use super::items::{Fault, WriteFault};
 
-/// The columns, by their names in a heading.
+/// Column names in a header row.
 const COLUMNS: [&str; 3] = ["resource", "relation", "subject"];
-/// Delimiters of spreadsheets: a semicolon in locales with a decimal comma.
+/// Supported delimiters. Spreadsheets use a semicolon in locales with a decimal comma.
 const DELIMITERS: [char; 3] = [',', ';', '\t'];
 /// How to fix an ambiguous first row.
-const ADVICE: &str = "begin the file with the line resource,relation,subject";
+const ADVICE: &str = "start the file with the header resource,relation,subject";
 
-/// How a file's rows are written.
+/// Delimiter and column order of a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Dialect {
     delimiter: char,
-    /// The columns of resource, relation and subject.
+    /// Column indexes of resource, relation and subject.
     places: [usize; 3],
 }
 
-/// What a file's first row can be.
+/// Classification of a file's first row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum FirstRow {
-    /// The names of the columns, in any order.
+    /// A header with the column names, in any order.
     Heading(Dialect),
     Relationship(Dialect),
 }
@@ -39,7 +39,7 @@ struct Field {
 }
 
 impl FirstRow {
-    /// Parses a first row; `next` is the row after it, if there is one. Errors: it is ambiguous or invalid.
+    /// Parses the first row; `next` is the second row, if any. Fails if the row is ambiguous or invalid.
     pub(crate) fn read(line: &str, next: &str) -> Result<FirstRow, Fault> {
         let unclear = |problem: &str| Fault::new("line", format!("{problem}: {ADVICE}"));
         let rows = DELIMITERS.map(|delimiter| (delimiter, split(line, delimiter)));
@@ -52,21 +52,21 @@ impl FirstRow {
         let mut ways = rows().filter(|(_, row)| row.len() == 3 || width(row) == 3);
         let Some((delimiter, row)) = ways.next() else {
             let row = split(line, DELIMITERS[0])?;
-            return Err(unclear(&format!("has {} columns and must have 3", row.len())));
+            return Err(unclear(&format!("has {} columns, expected 3", row.len())));
         };
         if ways.next().is_some() {
-            return Err(unclear("has three columns in more than one way"));
+            return Err(unclear("has an ambiguous delimiter"));
         }
-        // A heading with other names, taken for a relationship, would grant something that nobody granted.
+        // An unrecognized header that is imported as a relationship would create an unintended grant.
         let types = |row: &[Field]| {
             let ends = [0, 2].iter().filter_map(|place: &usize| row.get(*place));
             ends.filter(|field| field.text.contains(':')).count()
         };
         if types(row) < 2 && split(next, delimiter).is_ok_and(|next| types(&next) == 2) {
-            return Err(unclear("is no relationship like the next, and no heading that is known"));
+            return Err(unclear("is neither a relationship like the next row nor a known header"));
         }
         if types(row) == 0 {
-            return Err(unclear("may be a heading or a relationship"));
+            return Err(unclear("could be a header or a relationship"));
         }
         Ok(FirstRow::Relationship(Dialect { delimiter, places: [0, 1, 2] }))
     }
@@ -77,7 +77,8 @@ fn heading(delimiter: char, row: &[Field]) -> Result<Dialect, Fault> {
         let name = field.text.trim();
         if !name.is_empty() && field.column().is_none() {
             let problem = format!(
-                "is called `{name}`, and a heading has resource, relation and subject; for a relationship {ADVICE}"
+                "has the unknown name `{name}`, expected resource, relation or subject; if this row is a \
+                 relationship, {ADVICE}"
             );
             return Err(Fault::new(format!("column {}", place + 1), problem));
         }
@@ -86,9 +87,9 @@ fn heading(delimiter: char, row: &[Field]) -> Result<Dialect, Fault> {
     for (number, name) in COLUMNS.iter().enumerate() {
         let mut found = row.iter().enumerate().filter(|(_, field)| field.column() == Some(number));
         places[number] =
-            found.next().ok_or_else(|| Fault::new(*name, "is missing in the heading"))?.0;
+            found.next().ok_or_else(|| Fault::new(*name, "is missing from the header"))?.0;
         if let Some((again, _)) = found.next() {
-            let problem = format!("is in the heading twice, again as column {}", again + 1);
+            let problem = format!("is duplicated in the header, in column {}", again + 1);
             return Err(Fault::new(*name, problem));
         }
     }
@@ -96,7 +97,7 @@ fn heading(delimiter: char, row: &[Field]) -> Result<Dialect, Fault> {
 }
 
 impl Dialect {
-    /// Parses a row after the heading. `None` if all its fields are empty.
+    /// Parses a data row. Returns `None` if all its fields are empty.
     pub(crate) fn read(&self, line: &str) -> Result<Option<[String; 3]>, Fault> {
         let row = split(line, self.delimiter)?;
         if width(&row) == 0 {
@@ -107,13 +108,13 @@ impl Dialect {
         };
         let last = self.places.iter().max().expect("there are three");
         if row.len() <= *last || row.iter().enumerate().any(is_surplus) {
-            return Err(Fault::new("line", format!("has {} columns and must have 3", row.len())));
+            return Err(Fault::new("line", format!("has {} columns, expected 3", row.len())));
         }
         let fields = self.places.map(|place| &row[place]);
         if fields.iter().enumerate().all(|(number, field)| field.is_name_of(number)) {
             return Err(Fault::new(
                 "line",
-                "is the heading once more; quotes make it a relationship",
+                "repeats the header; quote the fields if it is a relationship",
             ));
         }
         for (name, field) in COLUMNS.iter().zip(fields) {
@@ -124,7 +125,7 @@ impl Dialect {
 }
 
 impl Field {
-    /// The column that this field names in a heading.
+    /// Returns the column that this field names, if it is a header field.
     fn column(&self) -> Option<usize> {
         COLUMNS.iter().position(|name| self.text.trim().eq_ignore_ascii_case(name))
     }
@@ -133,16 +134,16 @@ impl Field {
         !self.is_quoted && self.column() == Some(column)
     }
 
-    /// Refuses invisible characters in unquoted fields: they are there by mistake.
+    /// Rejects invisible characters in unquoted fields, where they are almost certainly accidental.
     fn check(&self) -> Result<(), &'static str> {
         if self.is_quoted {
             return Ok(());
         }
         if self.text.trim() != self.text {
-            return Err("begins or ends with a blank; if that is meant, put it in quotes");
+            return Err("has leading or trailing whitespace; quote the field if that is intended");
         }
         if printable(&self.text) != self.text {
-            return Err("has a character that cannot be seen; if that is meant, put it in quotes");
+            return Err("has an invisible character; quote the field if that is intended");
         }
         Ok(())
     }
@@ -153,7 +154,7 @@ fn width(row: &[Field]) -> usize {
     row.iter().rposition(|field| !field.text.trim().is_empty()).map_or(0, |last| last + 1)
 }
 
-/// Splits a row. A quoted field may contain delimiters and doubled quotes, but no line ends.
+/// Splits a row into fields. A quoted field may contain delimiters and doubled quotes, but no line breaks.
 fn split(text: &str, delimiter: char) -> Result<Vec<Field>, Fault> {
     let fault = |number: usize, problem: &str| {
         let name = COLUMNS.get(number).map(|name| (*name).to_owned());
@@ -169,7 +170,7 @@ fn split(text: &str, delimiter: char) -> Result<Vec<Field>, Fault> {
                 None => (rest, None),
             };
             if field.contains('"') {
-                return Err(fault(number, "has a quote in a field that does not begin with one"));
+                return Err(fault(number, "has a quote inside an unquoted field"));
             }
             row.push(Field { text: field.to_owned(), is_quoted: false });
             match left {
@@ -193,17 +194,17 @@ fn split(text: &str, delimiter: char) -> Result<Vec<Field>, Fault> {
         match left.strip_prefix(delimiter) {
             Some(behind) => rest = behind,
             None if left.is_empty() => return Ok(row),
-            None => return Err(fault(number, "has something behind its closing quote")),
+            None => return Err(fault(number, "has text after its closing quote")),
         }
     }
 }
 
-/// The heading, without which a first row could be taken for one.
+/// Returns the header line. Without it, the first data row could be mistaken for a header.
 pub(crate) fn heading_line() -> String {
     format!("{}\n", COLUMNS.join(","))
 }
 
-/// Writes a relationship as a row. Errors: a field contains a line end, which rows cannot have here.
+/// Writes a relationship as a row. Fails if a field contains a line break, which the reader does not support.
 pub(crate) fn write(out: &mut impl Write, one: &Relationship) -> Result<(), WriteFault> {
     for (number, field) in [&one.resource, &one.relation, &one.subject].iter().enumerate() {
         if field.contains(['\n', '\r']) {
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_spreadsheets_save_is_understood() {
+    fn reader_accepts_spreadsheet_dialects() {
         let meant = [["doc:1", "viewer", "user:a"].map(str::to_owned)];
         for lines in [
             &["resource,relation,subject", "doc:1,viewer,user:a"][..],
@@ -261,26 +262,26 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unclear_is_refused() {
+    fn reader_rejects_ambiguous_and_invalid_rows() {
         let heading = "resource,relation,subject";
         for (lines, words) in [
             (&["resource,relation", "doc:1,viewer"][..], "subject: is missing"),
-            (&["resource,relation,user", "doc:1,viewer,user:a"], "column 3: is called `user`"),
-            (&["resource,relation,subject,note", "a,b,c,d"], "column 4: is called `note`"),
-            (&["resource,relation,subject,Subject", "a,b,c,d"], "subject: is in the heading twice"),
-            (&["Objekt,Recht,Person", "doc:1,viewer,user:a"], "no heading that is known"),
-            (&["Objekt,Recht,Person", "plan,viewer,ann"], "may be a heading or a relationship"),
-            (&["doc:1;x,viewer,user:a;y", "doc:1,viewer,user:a"], "more than one way"),
+            (&["resource,relation,user", "doc:1,viewer,user:a"], "column 3: has the unknown name `user`"),
+            (&["resource,relation,subject,note", "a,b,c,d"], "column 4: has the unknown name `note`"),
+            (&["resource,relation,subject,Subject", "a,b,c,d"], "subject: is duplicated in the header"),
+            (&["Objekt,Recht,Person", "doc:1,viewer,user:a"], "nor a known header"),
+            (&["Objekt,Recht,Person", "plan,viewer,ann"], "could be a header or a relationship"),
+            (&["doc:1;x,viewer,user:a;y", "doc:1,viewer,user:a"], "ambiguous delimiter"),
             (&["doc:1|viewer|user:a"], "has 1 columns"),
             (&[heading, "doc:1;viewer;user:a"], "line: has 1 columns"),
             (&[heading, "doc:1,viewer,user:a,more"], "line: has 4 columns"),
-            (&[heading, "doc:1, viewer,user:a"], "relation: begins or ends with a blank"),
-            (&[heading, "doc:1,viewer,user:a\u{a0}"], "subject: begins or ends with a blank"),
-            (&[heading, "\u{feff}doc:1,viewer,user:a"], "resource: has a character"),
-            (&[heading, "doc:1,viewer,user:a\rdoc:2"], "subject: has a character"),
-            (&[heading, "Resource,Relation,Subject"], "line: is the heading once more"),
+            (&[heading, "doc:1, viewer,user:a"], "relation: has leading or trailing whitespace"),
+            (&[heading, "doc:1,viewer,user:a\u{a0}"], "subject: has leading or trailing whitespace"),
+            (&[heading, "\u{feff}doc:1,viewer,user:a"], "resource: has an invisible character"),
+            (&[heading, "doc:1,viewer,user:a\rdoc:2"], "subject: has an invisible character"),
+            (&[heading, "Resource,Relation,Subject"], "line: repeats the header"),
             (&[heading, "doc:1,viewer,\"user:a"], "subject: has no closing quote"),
-            (&[heading, "\"doc:1\"x,viewer,user:a"], "resource: has something behind"),
+            (&[heading, "\"doc:1\"x,viewer,user:a"], "resource: has text after"),
             (&[heading, "doc:1,view\"er,user:a"], "relation: has a quote"),
         ] {
             let said = rows(lines).unwrap_err();
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn writer_output_round_trips() {
         for parts in [
             ["doc:1", "viewer", "user:a"],
             ["a,b", "say \"x\"", "\"quoted\""],

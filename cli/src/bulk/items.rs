@@ -1,6 +1,6 @@
-//! One item per line: parses and validates JSON, writes both formats.
+//! Line-based item formats: parses and validates JSON lines, and writes JSON lines and CSV.
 //!
-//! Must accept exactly what the cluster accepts, so that a checked file is not refused half-way.
+//! Validation must match the server's exactly, so that a validated file is not rejected halfway through an import.
 
 use std::fmt;
 use std::io::Write;
@@ -47,7 +47,7 @@ impl From<InvalidInput> for Fault {
 }
 
 impl Item {
-    /// Size of its strings and value.
+    /// Total size of the item's strings and value, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Item::Entity(entity) => entity.key.len() + entity.value.len(),
@@ -56,7 +56,7 @@ impl Item {
     }
 }
 
-/// A relationship, if the cluster would accept it.
+/// Builds a relationship item, with the same validation as the server.
 pub(super) fn relationship([resource, relation, subject]: [String; 3]) -> Result<Item, Fault> {
     StateKey::check_relationship(&resource, &relation, &subject)?;
     Ok(Item::Relationship(Relationship { resource, relation, subject }))
@@ -77,7 +77,7 @@ impl<'de> Visitor<'de> for Members {
     }
 }
 
-/// Parses a line that is one JSON object. Errors: it is not, or a field occurs twice.
+/// Parses a line as one JSON object. Fails on invalid JSON or a duplicate field.
 fn object(text: &str) -> Result<Map<String, Value>, Fault> {
     let mut parser = serde_json::Deserializer::from_str(text);
     let members = parser.deserialize_map(Members).and_then(|all| parser.end().map(|()| all));
@@ -117,7 +117,7 @@ fn entity(fields: &mut Map<String, Value>) -> Result<Item, Fault> {
         (true, false) => text_field(fields, "value")?.into_bytes(),
         (false, true) => hex::decode(text_field(fields, "value_hex")?)
             .map_err(|error| Fault::new("value_hex", error.to_string()))?,
-        (true, true) => return Err(Fault::new("value_hex", "is set beside value")),
+        (true, true) => return Err(Fault::new("value_hex", "cannot be combined with value")),
         (false, false) => return Err(Fault::new("value", "is missing")),
     };
     if value.len() > VALUE_BYTES_MAX {
@@ -128,7 +128,7 @@ fn entity(fields: &mut Map<String, Value>) -> Result<Item, Fault> {
         None | Some(Value::Null) => 0,
         Some(value) => value
             .as_u64()
-            .ok_or_else(|| Fault::new("expires_at", "is not a number of Unix seconds"))?,
+            .ok_or_else(|| Fault::new("expires_at", "is not a Unix timestamp in seconds"))?,
     };
     Ok(Item::Entity(NewEntity { key, value, expires_at }))
 }
@@ -136,7 +136,7 @@ fn entity(fields: &mut Map<String, Value>) -> Result<Item, Fault> {
 fn text_field(fields: &mut Map<String, Value>, name: &str) -> Result<String, Fault> {
     match fields.remove(name) {
         Some(Value::String(text)) => Ok(text),
-        Some(_) => Err(Fault::new(name, "is not a text")),
+        Some(_) => Err(Fault::new(name, "is not a string")),
         None => Err(Fault::new(name, "is missing")),
     }
 }
@@ -145,7 +145,7 @@ pub(crate) fn write_entity(out: &mut impl Write, entity: &Entity) -> std::io::Re
     item_lines::write_entity(out, &entity.key, &entity.value, entity.expires_at)
 }
 
-/// Writes a relationship as a line. Errors: a field contains a line end, which CSV cannot have here.
+/// Writes a relationship as one line. Fails for CSV if a field contains a line break.
 pub(crate) fn write_relationship(
     out: &mut impl Write,
     format: FileFormat,
@@ -163,8 +163,8 @@ pub(crate) fn write_relationship(
 /// Why an item could not be written.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WriteFault {
-    /// The field contains a line end.
-    #[error("a {0} has a line end, which CSV cannot hold here: export as jsonl")]
+    /// The field contains a line break.
+    #[error("a {0} contains a line break, which the CSV format does not support; export as jsonl")]
     LineEnd(&'static str),
     /// Writing to the file failed.
     #[error(transparent)]
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn json_lines_round_trip() {
         let one = Relationship {
             resource: "a,b".to_owned(),
             relation: "say \"x\"".to_owned(),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_names_its_field() {
+    fn invalid_line_reports_its_field() {
         for (line, field) in [
             ("{", "line"),
             ("[1]", "line"),

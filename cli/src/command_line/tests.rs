@@ -1,4 +1,4 @@
-//! No option is silently ignored.
+//! Tests that no option is silently ignored.
 
 use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue};
@@ -78,7 +78,7 @@ fn options_with_effect_are_accepted() {
 }
 
 #[test]
-fn harmless_options_cause_a_warning() {
+fn options_that_are_harmless_cause_a_warning() {
     for (line, warning) in [
         ("-a h:1 verify f", "--addresses has no effect on `verify`: it works offline"),
         (
@@ -105,7 +105,7 @@ fn relaxed_commands(command: &Command) -> Vec<Command> {
     vec![command.clone().mut_args(relax).no_binary_name(true)]
 }
 
-/// The shortest use of each argument. That of a later positional argument is the same as that of the first.
+/// Returns the shortest usage of each argument. All positional arguments look the same.
 fn uses(command: &Command) -> Vec<String> {
     let word = |option: &Arg| match option.get_long() {
         Some(long) if option.get_action().takes_values() => format!("--{long}=x"),
@@ -118,7 +118,7 @@ fn uses(command: &Command) -> Vec<String> {
 /// clap drops a `requires` when the required argument conflicts with one that is present. The dependent option is then
 /// accepted and ignored, unless it has the same conflict itself.
 #[test]
-fn no_conflict_disables_a_requirement() {
+fn conflicts_do_not_disable_requirements() {
     let (mut requirements, mut holes) = (0, Vec::new());
     for mut command in relaxed_commands(&Arguments::command()) {
         let (name, uses) = (command.get_name().to_owned(), uses(&command));

@@ -1,4 +1,4 @@
-//! `access`: who may do what, and whether that counts.
+//! `access`: manages roles, and enables or disables authorization.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,64 +19,64 @@ const COLUMNS: &[&str] = &["identity", "role", "on", "until", "granted by"];
 
 commands! {
     AccessCommand {
-        /// Give an identity a role, for the whole cluster, a namespace or a vault.
+        /// Grant a role to an identity, for the whole cluster, a namespace or a vault.
         ///
-        /// An identity is cert: and the first URI in a certificate, or its first DNS name if it has no URI. plaintext stands
-        /// for everybody without a certificate.
+        /// An identity is cert: followed by the first URI in the client certificate, or by its first DNS name if it has
+        /// no URI. The identity plaintext stands for all clients without a certificate.
         [
             "ledger-admin access grant admin cert:ann.example",
             "ledger-admin access grant writer cert:engine.example -n acme -v 1",
         ]
         Grant(GrantOptions) => grant,
-        /// Take a role from an identity.
+        /// Revoke a role from an identity.
         ["ledger-admin access remove cert:engine.example -n acme -v 1"]
         Remove(RemoveOptions) => remove,
-        /// List all roles that were granted.
+        /// List all granted roles.
         ["ledger-admin access list"]
         List(AccessOptions) => list,
-        /// Say who you are for the cluster, and what you may do.
+        /// Show your identity and roles.
         #[command(name = "whoami")]
         ["ledger-admin access whoami --tls certs/admin"]
         WhoAmI(AccessOptions) => who_am_i,
-        /// Close the cluster: from now on only granted roles count.
+        /// Enable authorization: requests then require a granted role.
         ["ledger-admin access enable --tls certs/admin"]
         Enable(AccessOptions) => enable,
-        /// Open the cluster: everybody who reaches it may do everything.
+        /// Disable authorization: any client that can connect has full access.
         ["ledger-admin access disable --tls certs/admin"]
         Disable(AccessOptions) => disable,
     }
 }
 
-/// How the cluster is reached.
+/// Connection options of the `access` commands.
 #[derive(Args, Debug)]
 pub(crate) struct AccessOptions {
-    /// The data directory of a node on this machine. Whoever may use the socket in it may do everything.
+    /// Connect through the admin socket in this data directory of a local node. The socket grants full access.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }
 
 impl AccessOptions {
-    /// A client for the cluster, or for the socket of a node here.
+    /// Returns a client for the cluster, or for the admin socket of a local node.
     fn client(&self, global: &GlobalOptions) -> Result<Client, Failure> {
         let mut config = session::config(global);
         if let Some(directory) = &self.data_dir {
             let socket = directory.join("admin.sock");
-            // The error says why: no node runs here, or the user may not look into its directory.
+            // Fail early with a precise error: no node is running, or the user cannot access its directory.
             std::fs::metadata(&socket).map_err(|error| Failure::file(&socket, &error))?;
             config.addresses = vec![format!("unix:{}", socket.display())];
         }
-        // Not connected: that asks for the status, which not everybody may see.
+        // Connecting requests the cluster status, which not every identity may read.
         Ok(Client::unconnected(config)?)
     }
 }
 
-/// What a role is for.
+/// Scope of a role.
 #[derive(Args, Debug)]
 pub(crate) struct ScopeOptions {
-    /// Only in this namespace, by number or name.
+    /// Limit the role to this namespace (ID or name).
     #[arg(long, short = 'n')]
     namespace: Option<String>,
-    /// Only in this vault of it.
+    /// Limit the role to this vault of the namespace.
     #[arg(long, short = 'v', requires = "namespace")]
     vault: Option<u64>,
 }
@@ -94,13 +94,13 @@ impl ScopeOptions {
 
 #[derive(Args, Debug)]
 pub(crate) struct GrantOptions {
-    /// reader, writer, auditor, operator or admin.
+    /// The role: reader, writer, auditor, operator or admin.
     role: Role,
-    /// Who gets it: cert:NAME or plaintext.
+    /// The identity to grant it to: cert:NAME or plaintext.
     identity: String,
     #[command(flatten)]
     scope: ScopeOptions,
-    /// How long it lasts, such as 12h [default: until it is removed].
+    /// Lifetime of the grant, such as 12h [default: until it is removed].
     #[arg(long = "for", value_name = "TIME", value_parser = names::duration)]
     lasts: Option<Duration>,
     #[command(flatten)]
@@ -133,7 +133,7 @@ async fn grant(options: &GrantOptions, global: &GlobalOptions) -> Result<(), Fai
 
 #[derive(Args, Debug)]
 pub(crate) struct RemoveOptions {
-    /// Who has the role.
+    /// The identity whose role is revoked.
     identity: String,
     #[command(flatten)]
     scope: ScopeOptions,
@@ -159,7 +159,7 @@ async fn list(options: &AccessOptions, global: &GlobalOptions) -> Result<(), Fai
     });
     output::rows(global.format(), COLUMNS, found.grants.iter().map(row).collect(), &json);
     if !found.is_closed {
-        crate::stdio::complain("the cluster is open: everybody may do everything");
+        crate::stdio::complain("authorization is disabled: all clients have full access");
     }
     Ok(())
 }
@@ -169,7 +169,7 @@ async fn who_am_i(options: &AccessOptions, global: &GlobalOptions) -> Result<(),
     let roles: Vec<String> =
         caller.grants.iter().map(|grant| format!("{} on {}", role(grant), scope(grant))).collect();
     let may = match (caller.is_closed, caller.identity.as_str(), roles.is_empty()) {
-        (false, ..) => "everything: the cluster is open".to_owned(),
+        (false, ..) => "everything: authorization is disabled".to_owned(),
         (true, "local", _) => "everything".to_owned(),
         (true, _, true) => "nothing".to_owned(),
         (true, _, false) => roles.join(", "),
@@ -179,7 +179,7 @@ async fn who_am_i(options: &AccessOptions, global: &GlobalOptions) -> Result<(),
         "is_closed": caller.is_closed,
         "grants": caller.grants.iter().map(to_json).collect::<Vec<_>>(),
     });
-    let facts = [("identity", caller.identity), ("may do", may)];
+    let facts = [("identity", caller.identity), ("permissions", may)];
     output::facts(global.format(), &facts, &json);
     Ok(())
 }

@@ -1,6 +1,7 @@
-//! `audit`: replays a vault from its first block, once or continuously.
+//! `audit`: replays a vault from its genesis block, once or continuously.
 //!
-//! Owns the order of an audit's steps and its exit code. Must never treat a missing answer as a contradiction.
+//! This module sequences the steps of an audit and maps its outcome to an exit code. A missing response is never
+//! treated as evidence of tampering.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,9 +24,9 @@ use crate::signals::Termination;
 use crate::verified::{self, ResolveError};
 use crate::{session, stdio};
 
-/// Shortest pause after a watch failed to open.
+/// Initial backoff after a watch failed to open.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// Longest pause after a watch failed to open.
+/// Maximum backoff after a watch failed to open.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Args, Debug)]
@@ -36,18 +37,18 @@ pub(crate) struct AuditOptions {
     /// Also compare each replica's entities and relationships with the replayed state.
     #[arg(long)]
     values: bool,
-    /// On replicas other than the one replayed from, check only the newest common block.
+    /// Check only the latest common block on the other replicas, instead of all blocks.
     #[arg(long)]
     quick: bool,
-    /// File for the report, as JSON.
+    /// Write the report to this file as JSON.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
     #[command(flatten)]
     overwrite: OverwriteOption,
-    /// Continue with every new block until a signal arrives; print one JSON line per event.
+    /// Keep auditing new blocks until interrupted, and print one JSON line per event.
     #[arg(long)]
     follow: bool,
-    /// Time between comparisons with a new checkpoint and all replicas.
+    /// Interval between comparisons with a new checkpoint and all replicas.
     #[arg(long, default_value = "30s", value_parser = names::duration, requires = "follow")]
     interval: Duration,
 }
@@ -61,14 +62,14 @@ pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Resul
     };
     let report_file = options.report.as_deref().map(create).transpose()?;
     let mut end = Termination::listen()?;
-    // An unreachable cluster is a result of the audit and must not end it here.
+    // An unreachable cluster is an audit outcome, so it must not cause an early return.
     let client = Client::unconnected(session::config(global))?;
     let namespace = verified::namespace(&client, &options.vault.namespace).await;
     let (id, namespace_name, lookup_error) = match namespace {
         Ok(verified::Namespace { id, name }) => (id, name, None),
         Err(ResolveError::Argument(failure)) => return Err(failure),
         Err(ResolveError::Lookup(error)) => match names::namespace(&options.vault.namespace) {
-            // The number names a vault for the report.
+            // A numeric ID is enough to identify the vault in the report.
             NamespaceChoice::Either(id) => (id, None, Some(error)),
             _ => return Err(lookup_failure(error)),
         },
@@ -89,7 +90,7 @@ pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Resul
         };
         tokio::select! {
             () = audit.run(progress) => {}
-            () = end.wait() => return Err(Failure::unavailable("ended by a signal")),
+            () = end.wait() => return Err(Failure::unavailable("interrupted by a signal")),
         }
     }
     let times = Times { started, ended: names::unix_time()?.as_secs() };
@@ -105,7 +106,7 @@ pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Resul
     ended(&audit)
 }
 
-/// The exit code of an audit whose namespace could not be resolved.
+/// Maps a failed namespace lookup to the audit's exit code.
 fn lookup_failure(error: ClientError) -> Failure {
     match AuditOutcome::of_error(&error) {
         AuditOutcome::Tampered => Failure::refused(error),
@@ -113,7 +114,7 @@ fn lookup_failure(error: ClientError) -> Failure {
     }
 }
 
-/// The exit code of the audit's result.
+/// Maps the audit's outcome to an exit code.
 fn ended(audit: &Audit) -> Result<(), Failure> {
     let first_obstacle = || audit.obstacles().first().map_or(String::new(), ToString::to_string);
     match audit.outcome() {
@@ -121,15 +122,15 @@ fn ended(audit: &Audit) -> Result<(), Failure> {
         AuditOutcome::Tampered => {
             let count = audit.findings().len();
             let first = audit.findings().first().map_or(String::new(), |one| one.kind.to_string());
-            Err(Failure::refused(format!("{count} findings; the first: {first}")))
+            Err(Failure::refused(format!("{count} findings; first finding: {first}")))
         }
         AuditOutcome::Unavailable => Err(Failure::unavailable(first_obstacle())),
         AuditOutcome::Incomplete => Err(Failure::incomplete(first_obstacle())),
     }
 }
 
-/// Audits, then checks every new block and repeats the whole comparison at an interval, until a signal arrives. A step
-/// in progress is finished first, except for the first replay, which may take long.
+/// Audits the vault, then checks every new block and repeats the full comparison periodically, until a signal arrives.
+/// A step in progress is completed first, except for the initial replay, which may take a long time.
 async fn follow(audit: &mut Audit, client: &Client, options: &AuditOptions, end: &mut Termination) {
     let mut reported = ReportLog::default();
     let mut watch: Option<BlockWatch> = None;
@@ -151,7 +152,7 @@ async fn follow(audit: &mut Audit, client: &Client, options: &AuditOptions, end:
         let mut current =
             current.unwrap_or_else(|| client.watch_blocks(audit.vault(), blocks.max(1)));
         let next = async {
-            // Without a chain there is nothing to follow, so the whole audit comes first.
+            // Until the initial replay succeeds there is no chain to follow, so retry the full audit.
             match blocks {
                 0 => tokio::time::timeout(pause, std::future::pending()).await,
                 _ => tokio::time::timeout_at(due, current.next()).await,
@@ -185,7 +186,7 @@ async fn follow(audit: &mut Audit, client: &Client, options: &AuditOptions, end:
     }
 }
 
-/// What has been printed already.
+/// Tracks which findings have already been printed.
 #[derive(Default)]
 struct ReportLog {
     findings: usize,
@@ -222,7 +223,7 @@ impl ReportLog {
     fn block(&mut self, audit: &Audit, height: u64, hash: &str) {
         self.findings(audit);
         let outcome = match audit.outcome() {
-            // One node can invent a block that replays. Only the next checkpoint rules that out.
+            // A single node can forge a block that replays correctly. Only the next checkpoint rules that out.
             AuditOutcome::Verified => "replayed",
             outcome => outcome.name(),
         };

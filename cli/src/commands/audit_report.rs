@@ -1,4 +1,4 @@
-//! The report of an audit, as JSON and for people. `docs/client/verification.md` describes its fields.
+//! Audit reports, in JSON and human-readable form. `docs/client/verification.md` describes the fields.
 
 use ledger_client::audit::{Audit, AuditFinding, Obstacle, ReplicaReport, Signer};
 use ledger_proof::{BlockHeader, Recovery};

@@ -1,6 +1,6 @@
-//! `certs`: certificates for trying out a closed cluster on one machine.
+//! `certs`: generates development certificates for testing TLS and authorization on one machine.
 //!
-//! Owns the names of the files, which are those of a Kubernetes secret. Must never replace a file.
+//! File names follow the layout of a Kubernetes TLS secret. Existing files are never overwritten.
 
 use std::path::{Path, PathBuf};
 
@@ -13,14 +13,14 @@ use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::{files, output};
 
-/// Clients that get a certificate, each named like the role that it is for.
+/// Clients that get a certificate, each named after its intended role.
 const CLIENTS: [&str; 3] = ["admin", "writer", "reader"];
-/// Names of this machine, for which the certificate of a node is always good.
+/// Loopback names that every node certificate is valid for.
 const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 commands! {
     CertsCommand {
-        /// Make certificates for development: for nodes, and for three clients. They never expire.
+        /// Generate non-expiring development certificates for the nodes and for three clients.
         ["ledger-admin certs dev certs --name ledger-0.ledger"]
         Dev(DevOptions) => dev,
     }
@@ -28,9 +28,9 @@ commands! {
 
 #[derive(Args, Debug)]
 pub(crate) struct DevOptions {
-    /// A new directory.
+    /// Output directory. It must not exist.
     directory: PathBuf,
-    /// Another name or address of a node; repeat it for more. Those of this machine are always there.
+    /// Additional DNS name or IP address for the node certificate; may be repeated. Loopback names are always included.
     #[arg(long = "name")]
     names: Vec<String>,
 }
@@ -42,7 +42,7 @@ async fn dev(options: &DevOptions, global: &GlobalOptions) -> Result<(), Failure
     }
     let authority = authority().map_err(|error| unusable(&error))?;
     let names = LOCAL_NAMES.map(str::to_owned).into_iter().chain(options.names.iter().cloned());
-    // First, so that an invalid name or a concurrent run stops this one before anything is written.
+    // Issued first, so that an invalid name or a concurrent run fails before anything is written.
     issue(&directory.join("node"), names.collect(), &authority)?;
     for client in CLIENTS {
         issue(&directory.join(client), vec![client.to_owned()], &authority)?;
@@ -57,7 +57,7 @@ async fn dev(options: &DevOptions, global: &GlobalOptions) -> Result<(), Failure
     Ok(())
 }
 
-/// An authority whose key is forgotten with this process: whoever reads the directory cannot make more certificates.
+/// Creates a CA whose key is never stored, so that access to the directory does not allow issuing more certificates.
 fn authority() -> Result<CertifiedIssuer<'static, KeyPair>, rcgen::Error> {
     let mut parameters = CertificateParams::new(Vec::new())?;
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -65,7 +65,7 @@ fn authority() -> Result<CertifiedIssuer<'static, KeyPair>, rcgen::Error> {
     CertifiedIssuer::self_signed(parameters, KeyPair::generate()?)
 }
 
-/// Writes a certificate for these names, its key and its authority into a new directory.
+/// Writes a certificate for `names`, its private key and the CA certificate into a new directory.
 fn issue(
     directory: &Path,
     names: Vec<String>,
@@ -90,5 +90,5 @@ fn issue(
 }
 
 fn unusable(error: &rcgen::Error) -> Failure {
-    Failure::usage(format!("no certificate can be made for these names: {error}"))
+    Failure::usage(format!("failed to generate a certificate for these names: {error}"))
 }

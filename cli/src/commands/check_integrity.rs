@@ -1,4 +1,4 @@
-//! `vault check-integrity`: has every node check its replica of a vault.
+//! `vault check-integrity`: runs an integrity check on every replica of a vault.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{output, session};
 
 const COLUMNS: &[&str] = &["asked", "node", "height", "finding", "block", "description"];
 
-/// How often the progress is drawn.
+/// Refresh interval of the progress spinner.
 const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Args, Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct CheckIntegrityOptions {
 
 type Answer = (String, Result<v1::CheckIntegrityResponse, ClientError>);
 
-/// Has every known node check its replica of a vault. Fails if one finds a problem, or none could check.
+/// Checks the vault's replica on every known node. Fails if a node finds a problem, or if no node could run the check.
 pub(crate) async fn run(
     options: &CheckIntegrityOptions,
     global: &GlobalOptions,
@@ -45,7 +45,7 @@ pub(crate) async fn run(
     let progress = ProgressBar::new_spinner();
     progress.enable_steady_tick(TICK);
     for address in client.addresses() {
-        progress.set_message(format!("{address} checks its replica"));
+        progress.set_message(format!("checking the replica on {address}"));
         let answer = client.check_integrity_at(&address, vault, options.full).await;
         answers.push((address, answer));
     }
@@ -58,7 +58,7 @@ pub(crate) async fn run(
     match (whole.count(), bad.count()) {
         (0, 0) => Err(Failure::failed("no node could check the vault")),
         (_, 0) => Ok(()),
-        (_, bad) => Err(Failure::refused(format!("{bad} replicas are not as they should be"))),
+        (_, bad) => Err(Failure::refused(format!("{bad} replicas failed the integrity check"))),
     }
 }
 
@@ -74,7 +74,7 @@ fn answer_rows((asked, answer): &Answer) -> Vec<Vec<String>> {
             let height = reported.block_height.to_string();
             if reported.healthy {
                 let none = String::new();
-                return vec![row([node, height, "whole".into(), none.clone(), none])];
+                return vec![row([node, height, "healthy".into(), none.clone(), none])];
             }
             let found = reported.issues.iter().map(|issue| {
                 let v1::IntegrityIssue { block_height, issue_type, description } = issue.clone();

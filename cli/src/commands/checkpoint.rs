@@ -1,4 +1,4 @@
-//! `checkpoint`: verifies that a vault's log only grew, and shows its newest checkpoint.
+//! `checkpoint`: shows a vault's latest checkpoint, and verifies that its log is append-only.
 
 use std::path::PathBuf;
 
@@ -23,7 +23,7 @@ pub(crate) struct CheckpointOptions {
     overwrite: OverwriteOption,
 }
 
-/// Fetches a checkpoint, verifies that it contains the stored one, and stores it.
+/// Fetches a checkpoint, verifies that it extends the stored one, and stores it.
 pub(crate) async fn run(
     options: &CheckpointOptions,
     global: &GlobalOptions,
@@ -54,8 +54,8 @@ pub(crate) async fn run(
         "verified": true,
     });
     let extends = match checked.extended_from {
-        Some(size) => format!("the {size} blocks known before"),
-        None => "nothing: this is the first one known".to_owned(),
+        Some(size) => format!("the previous checkpoint of {size} blocks"),
+        None => "nothing: no previous checkpoint is stored".to_owned(),
     };
     let facts = [
         ("query", QUERY.to_owned()),

@@ -1,4 +1,4 @@
-//! `cluster`: members of the metadata shard, and the feature level.
+//! `cluster`: membership of the metadata shard, the feature level, and cluster-wide settings.
 
 use clap::Args;
 use ledger_proto::v1;
@@ -17,10 +17,10 @@ commands! {
         /// Show the cluster's members.
         ["ledger-cli cluster info"]
         Info(NoOptions) => info,
-        /// Finish an update once every node runs the new release. Going back to the earlier release is then impossible.
+        /// Finalize an upgrade after every node runs the new release. Downgrading is impossible afterwards.
         ["ledger-cli cluster raise-feature-level"]
         RaiseFeatureLevel(YesOption) => raise_feature_level,
-        /// Settings of the whole cluster.
+        /// Change cluster-wide settings.
         #[command(subcommand)]
         Set(SetCommand) => SetCommand::run,
     }
@@ -28,7 +28,7 @@ commands! {
 
 commands! {
     SetCommand {
-        /// Set how many replicas each data shard has. They come or go in the background.
+        /// Set the number of replicas of each data shard. Replicas are added or removed in the background.
         ["ledger-cli cluster set replication-factor 5 --dry-run"]
         ReplicationFactor(FactorOptions) => set_replication_factor,
     }
@@ -36,9 +36,9 @@ commands! {
 
 #[derive(Args, Debug)]
 pub(crate) struct FactorOptions {
-    /// Replicas of each data shard: 1, 3, 5 or 7.
+    /// Number of replicas per data shard: 1, 3, 5 or 7.
     factor: u32,
-    /// Show what would happen and change nothing.
+    /// Show the plan without changing anything.
     #[arg(long)]
     dry_run: bool,
 }
@@ -77,8 +77,8 @@ async fn info(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
     Ok(())
 }
 
-/// False if some node supports no higher feature level than the cluster has: then nothing changes. One that is too slow to
-/// say so may still answer when the level is raised.
+/// False if some node does not support a higher feature level, in which case raising it is a no-op. A node that timed
+/// out here may still respond when the level is raised.
 fn can_rise(answers: &[NodeAnswer]) -> bool {
     let can = |node: &v1::NodeSummary| node.known_feature_level > node.feature_level;
     answers.iter().all(|answer| answer.node().is_none_or(can))
@@ -87,8 +87,8 @@ fn can_rise(answers: &[NodeAnswer]) -> bool {
 /// Raises the cluster's feature level to the highest that all nodes support, and prints it.
 async fn raise_feature_level(options: &YesOption, global: &GlobalOptions) -> Result<(), Failure> {
     if !options.yes && can_rise(&survey::ask_all(global).await?.1) {
-        let what = "the earlier release cannot be used any more";
-        output::confirm_final(what, "Finish the update?")?;
+        let what = "this makes a downgrade to the previous release impossible";
+        output::confirm_final(what, "Finalize the upgrade?")?;
     }
     let level = session::connect(global).await?.raise_feature_level().await?;
     let json = json!({ "feature_level": level });

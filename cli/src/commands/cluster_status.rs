@@ -1,4 +1,4 @@
-//! `cluster-status`: whether the cluster is healthy, which nodes and shards are not, and what may be stopped.
+//! `cluster-status`: reports cluster health, unhealthy nodes and shards, and which nodes are safe to stop.
 
 use std::time::{Duration, Instant};
 
@@ -16,17 +16,17 @@ use crate::{names, output, stdio, survey};
 
 const NODE_COLUMNS: &[&str] = &["node", "state", "leads", "replicas", "behind", "disk", "version"];
 const SHARD_COLUMNS: &[&str] = &["shard", "leader", "voters", "problem"];
-/// Pause between two questions while waiting.
+/// Poll interval of `--wait-healthy`.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 pub(crate) struct ClusterStatusOptions {
-    /// Wait until the cluster is healthy, at most for this time, such as 5m.
+    /// Wait up to this long for the cluster to become healthy, such as 5m.
     #[arg(long, value_name = "TIME", value_parser = names::duration)]
     wait_healthy: Option<Duration>,
 }
 
-/// Prints one sentence, all nodes, and the shards that have a problem.
+/// Prints a one-line summary, all nodes, and the shards that have a problem.
 pub(crate) async fn run(
     options: &ClusterStatusOptions,
     global: &GlobalOptions,
@@ -42,7 +42,7 @@ pub(crate) async fn run(
     exit_with(health.severity())
 }
 
-/// The result as the command's exit code. What is wrong was printed already.
+/// Maps a severity to the command's exit code. The details have already been printed.
 pub(super) fn exit_with(severity: Severity) -> Result<(), Failure> {
     match severity {
         Severity::Fine => Ok(()),
@@ -54,7 +54,7 @@ async fn ask(global: &GlobalOptions) -> Result<ClusterHealth, Failure> {
     Ok(ClusterHealth::of(&survey::ask_all(global).await?.1))
 }
 
-/// Asks until the cluster is healthy or the time is over. Errors: no node answers then.
+/// Polls until the cluster is healthy or the timeout expires. Fails if no node responds to the last poll.
 async fn wait_healthy(
     global: &GlobalOptions,
     time_max: Duration,
@@ -134,7 +134,7 @@ mod tests {
     use crate::example::answers;
 
     #[test]
-    fn a_node_that_does_not_answer_is_a_row() {
+    fn node_row_shows_unreachable_node() {
         let health = ClusterHealth::of(&answers(3, &[3], &[&[1, 2, 3]]));
         let rows: Vec<String> = health.nodes.iter().map(|node| node_row(node).join(" ")).collect();
         assert_eq!(rows[2], "2 unreachable 35 s - ? ? ? ?");
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_is_shown_in_percent() {
+    fn disk_usage_is_shown_in_percent() {
         let disk = |size, free| {
             disk(&v1::NodeSummary {
                 disk_size_bytes: size,

@@ -1,4 +1,4 @@
-//! `completions`: a script with which a shell completes the commands and options of this program.
+//! `completions`: generates shell completion scripts.
 
 use clap::{Args, CommandFactory as _};
 use clap_complete::Shell;
@@ -9,12 +9,12 @@ use crate::{program_name, stdio};
 
 #[derive(Args, Debug)]
 pub(crate) struct CompletionsOptions {
-    /// The shell.
+    /// Shell to generate the script for.
     #[arg(value_enum)]
     shell: Shell,
 }
 
-/// Prints the script, for the name under which the program was started.
+/// Prints the script for the name under which the binary was invoked.
 pub(crate) async fn run(options: &CompletionsOptions, _: &GlobalOptions) -> Result<(), Failure> {
     stdio::write(&script(options.shell, program_name()));
     Ok(())
@@ -26,8 +26,8 @@ fn script(shell: Shell, program: &str) -> Vec<u8> {
         clap_complete::generate(shell, &mut Arguments::command(), program, &mut script);
         return script;
     }
-    // With a hyphen in the program's name, clap_complete 4.6.12 writes a script that completes nothing after the first
-    // word: it spells the name in two ways.
+    // If the binary name contains a hyphen, clap_complete 4.6.12 generates a script that completes nothing after the
+    // first word, because it mangles the name inconsistently.
     let name = program.replace('-', "_");
     clap_complete::generate(shell, &mut Arguments::command(), &name, &mut script);
     let script = String::from_utf8_lossy(&script);

@@ -1,6 +1,7 @@
-//! `debug-bundle`: one file with the status, metrics, logs and settings of all nodes, for somebody who cannot ask them.
+//! `debug-bundle`: collects the status, metrics, logs and settings of all nodes in one archive for offline diagnosis.
 //!
-//! Contains no stored data and no secrets: settings name the files with secrets, and logs contain no values.
+//! The archive contains no user data or secrets: settings hold only the paths of secret files, and logs contain no
+//! values.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::{names, output, survey};
 
 #[derive(Args, Debug)]
 pub(crate) struct DebugBundleOptions {
-    /// The file to write, such as debug.tar.gz.
+    /// Output file, such as debug.tar.gz.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -34,7 +35,7 @@ pub(crate) struct DebugBundleOptions {
 /// The files of the bundle: path and content.
 type Files = Vec<(String, Vec<u8>)>;
 
-/// Writes the file. A node that does not answer is in it with the reason.
+/// Writes the bundle. For an unreachable node, it records the error.
 pub(crate) async fn run(
     options: &DebugBundleOptions,
     global: &GlobalOptions,
@@ -62,10 +63,10 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// What is known of one node. What cannot be asked for is replaced by the reason.
+/// Collects the files of one node. A file that cannot be fetched is replaced by the error.
 async fn files_of(client: &Client, answer: &NodeAnswer) -> Files {
     let name = answer.node().map_or(answer.address.as_str(), |node| &node.name);
-    // An address has a colon, and a name has only letters that a path may have.
+    // Addresses contain a colon; node names are already safe in paths.
     let path = |file: &str| format!("nodes/{}/{file}", name.replace([':', '/'], "_"));
     if let Err(error) = &answer.status {
         return vec![(

@@ -1,8 +1,8 @@
-//! `demo`: starts three real servers on this machine, loads real relationships, verifies answers, kills a leader, and
-//! compares all replicas at the end.
+//! `demo`: starts three local server processes, loads relationships, verifies proofs, kills a leader, and finally
+//! compares all replicas.
 //!
-//! Owns the sequence and its result. Must never use anything that a user's program could not: it starts the server's
-//! program, talks through the SDK, and signals only processes it started.
+//! The demo uses only public interfaces: it starts the server binary, talks to it through the SDK, and signals only
+//! processes that it started.
 
 mod failover;
 mod harvest;
@@ -39,25 +39,25 @@ const CLUSTER_DOMAIN: &str = "demo.ledger";
 /// Writes that each vault acknowledges before the kill, and again after it.
 const PULSES_BEFORE_KILL: u64 = 50;
 const PULSES_AFTER_KILL: u64 = 200;
-/// Time limit for all replicas to reach the same height after the writers stopped.
+/// Timeout for all replicas to converge after the writers have stopped.
 const LEVEL_TIME_MAX: Duration = Duration::from_secs(30);
-/// Time limit for one client call, retries included.
+/// Timeout of one client request, including retries.
 const CALL_TIME_MAX: Duration = Duration::from_secs(30);
-/// Longest pause of the client between attempts, so that it notices the end of the failover soon.
+/// Maximum retry backoff, kept short so that the client resumes promptly after the failover.
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
-/// Explains what the proofs rely on.
+/// Explains the trust model of the proofs.
 const WHAT_IS_TRUSTED: &str = "
-No single node can make up an answer. A checkpoint counts only with the signatures of more than half of the
+No single node can forge a response. A checkpoint counts only with the signatures of more than half of the
 voters, and each of them computed the state from its own log. docs/client/verification.md says what an
 attacker would need.";
 
 #[derive(Args, Debug)]
 pub(crate) struct DemoOptions {
-    /// Directory whose files' owners, groups and parents are loaded.
+    /// Directory to scan. The owner, group and parent of each file are loaded as relationships.
     #[arg(long, value_name = "DIR", default_value = "/usr")]
     path: PathBuf,
-    /// Most files to load.
+    /// Maximum number of files to load.
     #[arg(
         long,
         value_name = "N",
@@ -65,30 +65,30 @@ pub(crate) struct DemoOptions {
         value_parser = clap::value_parser!(u32).range(1..=1_000_000)
     )]
     files: u32,
-    /// Empty directory for the cluster's data, kept afterwards [default: a temporary one].
+    /// Empty directory for the cluster's data, kept after the demo [default: a temporary directory].
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Leave the cluster running and tell how to talk to it.
+    /// Leave the cluster running and print how to connect to it.
     #[arg(long)]
     keep: bool,
-    /// The server's program [default: `ledger` beside this program].
+    /// Path of the server binary [default: `ledger` next to this binary].
     #[arg(long, value_name = "FILE")]
     server: Option<PathBuf>,
 }
 
-/// Runs the demonstration. Fails unless everything held.
+/// Runs the demo. Fails unless every check passes.
 pub(crate) async fn run(options: &DemoOptions, _: &GlobalOptions) -> Result<(), Failure> {
     let mut narrator = Narrator::new();
     interruptible(options, &mut narrator).await.map_err(|failure| {
         narrator.failed(failure.message());
-        Failure::failed("the demonstration failed")
+        Failure::failed("the demo failed")
     })
 }
 
-/// Runs the demonstration until it ends or is interrupted, also by closing the terminal; either way no process is left
-/// running unless the user asked for it.
+/// Runs the demo until it completes or is interrupted, including by SIGHUP. In both cases, no server is left running
+/// unless `--keep` was given.
 async fn interruptible(options: &DemoOptions, narrator: &mut Narrator) -> Result<(), Failure> {
-    let listen = |kind| signal(kind).map_err(cannot("listen to signals"));
+    let listen = |kind| signal(kind).map_err(cannot("install signal handlers"));
     let mut hangup = listen(SignalKind::hangup())?;
     let mut terminate = listen(SignalKind::terminate())?;
     tokio::select! {
@@ -105,20 +105,20 @@ async fn story(options: &DemoOptions, narrator: &mut Narrator) -> Result<(), Fai
     let doing = format!("read {}", options.path.display());
     std::fs::read_dir(&options.path).map_err(cannot(doing))?;
     let (root, temporary) = prepare_root(options)?;
-    let ours = std::env::current_exe().map_err(cannot("find our own program"))?;
+    let ours = std::env::current_exe().map_err(cannot("locate the current executable"))?;
     let program = options.server.clone().unwrap_or_else(|| ours.with_file_name("ledger"));
     let mut cluster = Cluster::start(&program, &root, narrator).await?;
     cluster.make_vaults(narrator).await?;
 
     let harvest = gather(options, narrator).await?;
-    narrator.step("Load them");
+    narrator.step("Load the relationships");
     let loaded = load::load(&cluster.client, &cluster.vaults, &harvest.files).await?;
     print_load(&loaded, narrator);
 
     let proved = proofs::run(&cluster.client, &cluster.vaults, &harvest.files, narrator).await?;
     let survived = cluster.fail_over(narrator).await?;
 
-    narrator.step("In short");
+    narrator.step("Summary");
     let rows = summary(&cluster, &loaded, &proved, &survived);
     narrator.table(&rows);
     narrator.line(format_args!("\nAll checks passed, in {}.", seconds(begun.elapsed())));
@@ -131,14 +131,14 @@ async fn story(options: &DemoOptions, narrator: &mut Narrator) -> Result<(), Fai
 }
 
 fn cannot(doing: impl Display) -> impl FnOnce(std::io::Error) -> Failure {
-    move |error| Failure::system(&format!("cannot {doing}"), &error)
+    move |error| Failure::system(&format!("failed to {doing}"), &error)
 }
 
-/// The directory for the demonstration's files, and what deletes it if it is a temporary one.
+/// Returns the demo's root directory and, if it is temporary, the guard that deletes it.
 fn prepare_root(options: &DemoOptions) -> Result<(PathBuf, Option<TempDir>), Failure> {
     let Some(path) = &options.data else {
         let made = tempfile::Builder::new().prefix("ledger-demo-").tempdir();
-        let folder = made.map_err(cannot("make a directory"))?;
+        let folder = made.map_err(cannot("create a temporary directory"))?;
         return Ok((folder.path().to_owned(), Some(folder)));
     };
     let doing = || format!("use {}", path.display());
@@ -146,7 +146,7 @@ fn prepare_root(options: &DemoOptions) -> Result<(PathBuf, Option<TempDir>), Fai
     let mut entries = std::fs::read_dir(path).map_err(cannot(doing()))?;
     if entries.next().is_some() {
         let path = path.display();
-        return Err(Failure::failed(format!("{path} is not empty; the demo founds a cluster")));
+        return Err(Failure::failed(format!("{path} is not empty; the demo bootstraps a new cluster")));
     }
     Ok((std::path::absolute(path).map_err(cannot(doing()))?, None))
 }
@@ -161,7 +161,7 @@ struct Cluster {
 }
 
 struct FailoverReport {
-    /// The longest time that a vault had no acknowledged write.
+    /// Longest time that any vault went without an acknowledged write.
     pause: Duration,
     caught_up: Duration,
     pulses: u64,
@@ -198,7 +198,7 @@ impl Cluster {
             narrator.fact(format_args!("node {name}: process {process}, {}", server.address()));
         }
         narrator.held(format_args!(
-            "one cluster, founded and ready after {}; data in {}",
+            "cluster bootstrapped and ready after {}; data in {}",
             milliseconds(begun.elapsed()),
             root.display()
         ));
@@ -223,7 +223,7 @@ impl Cluster {
 
     /// Kills the busiest leader under writes, restarts it and compares all replicas.
     async fn fail_over(&mut self, narrator: &mut Narrator) -> Result<FailoverReport, Failure> {
-        narrator.step("Kill the node that leads most shards while every vault is written to");
+        narrator.step("Kill the node that leads the most shards while writing to every vault");
         let victim = self.busiest_leader(narrator).await?;
         let led = self.vaults_led_by(victim).await?;
         let mut pulse = Pulse::start(&self.client, &self.vaults);
@@ -232,7 +232,7 @@ impl Cluster {
         self.servers[victim].kill();
         narrator.fact(format_args!("SIGKILL to node {victim}, process {process}"));
         pulse.wait_progress(PULSES_AFTER_KILL).await?;
-        narrator.held("every vault takes writes again, with two nodes of three");
+        narrator.held("every vault accepts writes again, with two of three nodes");
 
         let begun = Instant::now();
         let other = (victim + 1) % NODES;
@@ -245,7 +245,7 @@ impl Cluster {
         self.wait_heights(victim, &targets).await?;
         let caught_up = begun.elapsed();
         narrator.held(format_args!(
-            "node {victim} is back and has caught up, {} after its start, while writes continue",
+            "node {victim} caught up {} after its restart, while writes continued",
             milliseconds(caught_up)
         ));
 
@@ -275,7 +275,7 @@ impl Cluster {
             most = most.max((leads, number));
         }
         if most.0 == 0 {
-            return Err(Failure::failed("no node leads anything"));
+            return Err(Failure::failed("no node leads any shard"));
         }
         Ok(most.1)
     }
@@ -364,7 +364,7 @@ impl Cluster {
         let cli = program.display();
         let (namespace, number) = (vault.namespace, vault.vault);
         let state = self.state_dir.display();
-        narrator.line("\nThe cluster keeps running. Talk to it:");
+        narrator.line("\nThe cluster is still running. To use it:");
         narrator.line(format_args!("  export LEDGER_ENDPOINTS={}", addresses.join(",")));
         narrator.line(format_args!("  export LEDGER_STATE_DIR={state}"));
         narrator.line(format_args!("  {cli} status --groups"));
@@ -394,7 +394,7 @@ async fn gather(options: &DemoOptions, narrator: &mut Narrator) -> Result<Harves
     let harvest = walked.map_err(cannot(doing))?;
     if harvest.files.is_empty() {
         let path = options.path.display();
-        return Err(Failure::failed(format!("there is no file under {path} to load")));
+        return Err(Failure::failed(format!("no files to load under {path}")));
     }
     narrator.fact(format_args!(
         "{} files: owner, group and parent directory of each",
@@ -440,9 +440,9 @@ fn summary(
         row(&format!("{latency}, p99"), milliseconds(loaded.latency(0.99))),
         row("proof of a present relationship", format!("{} bytes", proved.present_bytes)),
         row("proof of an absent relationship", format!("{} bytes", proved.absent_bytes)),
-        row("checking a proof", milliseconds(proved.verify_time)),
-        row("longest pause of writes after the kill", milliseconds(survived.pause)),
-        row("killed node caught up after", milliseconds(survived.caught_up)),
+        row("proof verification time", milliseconds(proved.verify_time)),
+        row("longest write pause after the kill", milliseconds(survived.pause)),
+        row("catch-up time of the killed node", milliseconds(survived.caught_up)),
         row("writes acknowledged around the kill", count(survived.pulses)),
     ];
     for server in &cluster.servers {

@@ -1,4 +1,4 @@
-//! `export`: the content of a vault at one height, to a file or to standard output.
+//! `export`: writes the content of a vault at one height to a file or to standard output.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Seek as _, SeekFrom, Write as _};
@@ -26,12 +26,12 @@ use crate::{output, session};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const PROGRESS_SUFFIX: &str = ".ledger-export";
 
-/// Limits an export to one kind of items.
+/// Limits an export to one kind of item.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum ItemKind {
-    /// Without relationships.
+    /// Entities only.
     Entities,
-    /// Without entities.
+    /// Relationships only.
     Relationships,
 }
 
@@ -39,16 +39,16 @@ pub(crate) enum ItemKind {
 pub(crate) struct ExportOptions {
     #[command(flatten)]
     vault: VaultChoice,
-    /// The file, or - for standard output. While incomplete it is named FILE.part, and FILE.ledger-export records the
-    /// progress, so that the same command resumes.
+    /// Output file, or - for standard output. An incomplete export is named FILE.part, and FILE.ledger-export records
+    /// its progress so that rerunning the command resumes it.
     file: PathBuf,
     /// File format [default: by extension, .csv or .jsonl; jsonl for a pipe]. CSV is for relationships only.
     #[arg(long, value_enum)]
     format: Option<FileFormat>,
-    /// Export exactly this height instead of the newest.
+    /// Export at this block height instead of the latest.
     #[arg(long)]
     at_height: Option<u64>,
-    /// Omit the other kind of items.
+    /// Export only this kind of item.
     #[arg(long, value_enum)]
     only: Option<ItemKind>,
 }
@@ -61,7 +61,7 @@ struct Progress {
     is_csv: bool,
     /// The height, known after the first chunk.
     height: Option<u64>,
-    /// Continues after the chunks that are in the file.
+    /// Cursor that resumes after the chunks already in the file.
     cursor: Option<String>,
     /// Size of the complete chunks in the file.
     bytes: u64,
@@ -74,7 +74,7 @@ pub(crate) async fn run(options: &ExportOptions, global: &GlobalOptions) -> Resu
     let stream = open_stream(&options.file).map_err(failed)?;
     let format = format_of(options.format, &options.file, stream.is_some())?;
     if format == FileFormat::Csv && options.only == Some(ItemKind::Entities) {
-        return Err(Failure::failed("CSV holds relationships only"));
+        return Err(Failure::failed("the CSV format supports only relationships"));
     }
     let entities = format == FileFormat::Jsonl && options.only != Some(ItemKind::Relationships);
     let relationships = options.only != Some(ItemKind::Entities);
@@ -98,8 +98,8 @@ pub(crate) async fn run(options: &ExportOptions, global: &GlobalOptions) -> Resu
     Ok(())
 }
 
-/// Locks the partial file and truncates it to its complete chunks. Returns it with the progress of an interrupted export,
-/// or with `begun`. Errors: the file exists, or a different export is running or unfinished.
+/// Locks the partial file and truncates it to its complete chunks. Returns it with the progress of an interrupted
+/// export, or with `begun`. Fails if the output file exists, or if a different export is running or unfinished.
 fn resume(options: &ExportOptions, begun: Progress) -> Result<(Target, Progress), Failure> {
     let path = &options.file;
     let opened = create_directories(parent(path)).and_then(|()| AtomicFile::resume(path));
@@ -112,7 +112,7 @@ fn resume(options: &ExportOptions, begun: Progress) -> Result<(Target, Progress)
         && done.is_csv == begun.is_csv
         && options.at_height.is_none_or(|height| done.height == Some(height));
     if !is_same {
-        let what = "another export is unfinished; give the same, or remove the file to begin anew";
+        let what = "another export is unfinished; rerun it with the same options, or remove this file to start over";
         return Err(Failure::failed(format!("{}: {what}", progress.display())));
     }
     truncate(file.as_file(), done.bytes)
@@ -122,13 +122,13 @@ fn resume(options: &ExportOptions, begun: Progress) -> Result<(Target, Progress)
 
 fn truncate(mut file: &File, bytes: u64) -> io::Result<()> {
     if file.metadata()?.len() < bytes {
-        return Err(io::Error::other("it is shorter than what was exported"));
+        return Err(io::Error::other("file is shorter than the recorded export progress"));
     }
     file.set_len(bytes)?;
     file.seek(SeekFrom::End(0)).map(drop)
 }
 
-/// Where an export writes.
+/// Destination of an export.
 enum Target {
     /// A stream, which cannot be resumed.
     Stream(File),
@@ -212,7 +212,7 @@ async fn transfer(
         done.entities += chunk.entities.len() as u64;
         done.relationships += chunk.relationships.len() as u64;
         done.cursor.clone_from(&chunk.cursor);
-        // Save the first chunk at once: it has the height that a resumed export must use.
+        // Save progress after the first chunk, which fixes the height that a resumed export must use.
         let is_due = last_reported.is_none_or(|reported| reported.elapsed() >= PROGRESS_INTERVAL);
         if chunk.cursor.is_some() && is_due {
             out.keep(done).map_err(failed)?;

@@ -1,4 +1,4 @@
-//! `get`: verified reads, and unverified ones on request.
+//! `get`: reads keys, with proof verification unless `--unverified` is given.
 
 use std::path::{Path, PathBuf};
 
@@ -24,24 +24,24 @@ use crate::{files, names, output, session, stdio};
 pub(crate) struct GetOptions {
     #[command(flatten)]
     vault: VaultChoice,
-    /// Relationships to read, resource#relation@subject.
+    /// Relationships to read, as resource#relation@subject.
     #[arg(value_parser = names::relationship)]
     relationships: Vec<Relationship>,
     #[command(flatten)]
     pub(crate) parts: RelationshipParts,
-    /// Entities to read.
+    /// Key of an entity to read; may be repeated.
     #[arg(long = "key", short = 'k')]
     keys: Vec<String>,
-    /// Include every write acknowledged before this read.
+    /// Use a linearizable read, which reflects every previously acknowledged write.
     #[arg(long, conflicts_with = "at_height")]
     linearizable: bool,
-    /// Trust the answering node; verify nothing.
+    /// Skip proof verification and trust the responding node.
     #[arg(long, conflicts_with_all = ["save_proof", "min_height"])]
     unverified: bool,
-    /// Read at this height or a later one.
+    /// Read at this block height or later.
     #[arg(long, value_name = "HEIGHT")]
     min_height: Option<u64>,
-    /// Read at exactly this height.
+    /// Read at exactly this block height.
     #[arg(long, value_name = "HEIGHT", conflicts_with_all = ["min_height", "unverified"])]
     at_height: Option<u64>,
     /// Save the proof to a file for `verify`.
@@ -52,7 +52,7 @@ pub(crate) struct GetOptions {
 pub(crate) async fn run(options: &GetOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let relationships: Vec<Relationship> = given(&options.relationships, &options.parts).collect();
     if relationships.is_empty() && options.keys.is_empty() {
-        return Err(Failure::failed("give --key, or relationships"));
+        return Err(Failure::failed("specify --key or at least one relationship"));
     }
     if options.unverified {
         return unverified(options, global, &relationships).await;
@@ -113,7 +113,7 @@ async fn unverified(
         };
         let list = ListOptions { at_height: None, page_items: 1, consistency };
         let page = client.list_relationships(vault, filter, list)?.next_page().await?;
-        let page = page.ok_or_else(|| Failure::failed("the list has no first page"))?;
+        let page = page.ok_or_else(|| Failure::failed("the list response has no first page"))?;
         let name = names::show(relationship);
         let state = if page.items.is_empty() { "absent" } else { "present" };
         let json = json!({ "relationship": name, "state": state, "height": page.height });

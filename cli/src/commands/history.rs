@@ -1,7 +1,7 @@
-//! `history`: the versions of a key, each verified, newest first.
+//! `history`: shows the verified versions of a key, newest first.
 //!
-//! Owns how far back to search for a removed key. Unproved answers of nodes only say where to look. Where the output
-//! depends on one, it says so.
+//! For a deleted key, the command searches for the block that deleted it. Unverified responses serve only as hints for
+//! that search, and output that depends on one is marked as not verified.
 
 use clap::Args;
 use ledger_client::{
@@ -27,21 +27,21 @@ use crate::{names, output, session, verified};
 pub(crate) struct HistoryOptions {
     #[command(flatten)]
     vault: VaultChoice,
-    /// Relationship, resource#relation@subject.
+    /// The relationship, as resource#relation@subject.
     #[arg(value_parser = names::relationship, conflicts_with_all = ["key", "resource", "relation", "subject"])]
     relationship: Option<Relationship>,
     #[command(flatten)]
     parts: RelationshipParts,
-    /// Entity.
+    /// Key of the entity.
     #[arg(long, short = 'k', conflicts_with_all = ["resource", "relation", "subject"])]
     key: Option<String>,
-    /// Most versions to show, newest first.
+    /// Maximum number of versions to show, newest first.
     #[arg(long, default_value_t = 100)]
     limit: usize,
-    /// Height to start at [default: the newest].
+    /// Block height to start at [default: the latest].
     #[arg(long, value_name = "HEIGHT")]
     at_height: Option<u64>,
-    /// Include every write acknowledged before this read.
+    /// Use a linearizable read, which reflects every previously acknowledged write.
     #[arg(long, conflicts_with = "at_height")]
     linearizable: bool,
 }
@@ -53,7 +53,7 @@ pub(crate) async fn run(options: &HistoryOptions, global: &GlobalOptions) -> Res
     let names: Vec<String> = options.key.iter().cloned().collect();
     let keys = state_keys(&relationships, &names)?;
     let [key]: [StateKey; 1] =
-        keys.try_into().map_err(|_| Failure::failed("give --key, or one relationship"))?;
+        keys.try_into().map_err(|_| Failure::failed("specify either --key or one relationship"))?;
     let session = verified::open(global, &options.vault).await?;
     let (client, vault) = (&session.client, session.vault);
     let consistency = session::consistency(options.linearizable);
@@ -83,15 +83,15 @@ pub(crate) async fn run(options: &HistoryOptions, global: &GlobalOptions) -> Res
     Ok(())
 }
 
-/// The past of a key that is proved absent.
+/// Result of searching for the deletion of a key that is proved absent.
 enum Removal {
-    /// This block removed it. That no later block changed it is a node's word.
+    /// This block deleted the key. That no later block modified it is not verified.
     Proved { header: Box<BlockHeader>, before: Box<KeyHistory> },
-    /// A node reports a removal at this height, but no proof of it.
+    /// A node reports a deletion at this height, but no longer has a proof of it.
     NotKept(u64),
     /// A node reports that no block ever removed it.
     Never,
-    /// The search did not finish in time.
+    /// The search failed or timed out.
     Unknown,
 }
 
@@ -103,17 +103,17 @@ impl Removal {
                 format!("{end}; not verified: a node reports that this removal was the last")
             }
             Removal::NotKept(height) => {
-                format!("not verified: a node reports a removal in block {height}, no longer kept")
+                format!("not verified: a node reports a removal in block {height}, which is no longer retained")
             }
             Removal::Never => "not verified: a node reports that it never existed".to_owned(),
-            Removal::Unknown => "--at-height looks at an earlier block".to_owned(),
+            Removal::Unknown => "use --at-height to query an earlier block".to_owned(),
         };
         format!("there is no such key at this block; {past}")
     }
 }
 
-/// Searches for the block that removed the key of an empty history, and proves the versions before it. Errors: the key
-/// was present after the reported block, or absent before it.
+/// Searches for the block that deleted an absent key, and verifies the versions before it. Fails if the key was present
+/// after the reported block, or absent before it.
 async fn find_removal(
     client: &Client,
     absent: &KeyHistory,
@@ -121,7 +121,7 @@ async fn find_removal(
     global: &GlobalOptions,
 ) -> Result<Removal, Failure> {
     let (key, BlockHeader { vault, height: height_max, .. }) = (&absent.key, absent.block.header);
-    let _display = ProgressDisplay::without_end("looking for the block that removed it");
+    let _display = ProgressDisplay::without_end("searching for the block that removed the key");
     let lookup = last_removal(client, vault, key, height_max);
     let height = match tokio::time::timeout(global.deadline, lookup).await {
         Ok(Ok(Some(height))) => height,
@@ -141,13 +141,13 @@ async fn find_removal(
         proved => proved?,
     };
     if after.end != HistoryEnd::Absent || before.end == HistoryEnd::Absent {
-        let problem = format!("block {height} did not remove the key, as a node reported");
+        let problem = format!("a node reported that block {height} removed the key, but the proofs contradict it");
         return Err(Failure::refused(problem));
     }
     Ok(Removal::Proved { header: Box::new(after.block.header), before: Box::new(before) })
 }
 
-/// The last block up to a height that removed the key, as reported by a node without proof; `None` if no block did.
+/// Returns the last block up to `height_max` that deleted the key, as reported by a node without proof, or `None`.
 async fn last_removal(
     client: &Client,
     vault: VaultRef,
@@ -212,7 +212,7 @@ fn show(format: Format, version: &KeyVersion) {
     show_row(format, record.modified_height, version.header.as_ref(), &text, json);
 }
 
-/// Shows what the block at a height made of the key, with the block's time if its header is known.
+/// Prints the key's state after the block at `height`, with the block time if the header is known.
 fn show_row(
     format: Format,
     height: u64,
@@ -229,12 +229,12 @@ fn show_row(
 fn end_text(end: &HistoryEnd) -> String {
     match end {
         HistoryEnd::Absent => "there is no such key at this block".to_owned(),
-        HistoryEnd::Created => "the last one shown created the key".to_owned(),
-        HistoryEnd::Limit => "there may be earlier ones".to_owned(),
+        HistoryEnd::Created => "the oldest version shown created the key".to_owned(),
+        HistoryEnd::Limit => "earlier versions may exist".to_owned(),
         HistoryEnd::NotKept { floor } => {
-            let kept = floor.map(|floor| format!(", only states from block {floor} on"));
+            let kept = floor.map(|floor| format!(" before block {floor}"));
             let kept = kept.unwrap_or_default();
-            format!("not verified: a node reports that earlier ones are not kept{kept}")
+            format!("not verified: a node reports that earlier versions are not retained{kept}")
         }
     }
 }

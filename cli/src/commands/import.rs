@@ -1,5 +1,5 @@
-//! `import`: a file of entities and relationships into a vault. Each item is written once, however often the import is
-//! resumed.
+//! `import`: loads a file of entities and relationships into a vault. Each item is written exactly once, even if the
+//! import is resumed.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
@@ -22,7 +22,7 @@ use crate::files::{Input, Output, Replay};
 use crate::progress_display::ProgressDisplay;
 use crate::{output, session, stdio};
 
-/// Most invalid lines to show; the rest are counted.
+/// Maximum number of invalid lines to print; the rest are only counted.
 const SHOWN_MAX: u64 = 100;
 /// How often progress is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,29 +34,29 @@ const NAME_DIGEST_LEN: usize = 16;
 pub(crate) struct ImportOptions {
     #[command(flatten)]
     vault: VaultChoice,
-    /// The file. FILE.ledger-import next to it records the progress, so that the same command resumes. If there is a
-    /// FILE.manifest, as with a vault snapshot, the file must match it. A pipe is first copied to a
-    /// temporary file, and resumes only with --name.
+    /// Input file. FILE.ledger-import records the progress so that rerunning the command resumes the import. If
+    /// FILE.manifest exists, as for a vault snapshot, the file must match it. A pipe is first copied to a temporary
+    /// file, and can be resumed only with --name.
     file: PathBuf,
     /// File format [default: by extension, .csv or .jsonl; jsonl for a pipe].
     #[arg(long, value_enum)]
     format: Option<FileFormat>,
-    /// Only check the file; no cluster needed.
+    /// Validate the file without contacting the cluster.
     #[arg(long)]
     dry_run: bool,
-    /// Import the valid lines and write the others to FILE.bad, or list them for a pipe; without this, a file with
-    /// invalid lines is not imported.
+    /// Import the valid lines and write invalid ones to FILE.bad (for a pipe, print them). By default, a file with
+    /// invalid lines is rejected.
     #[arg(long)]
     skip_bad: bool,
-    /// Items per transaction. Other vaults wait while one is applied.
+    /// Number of items per transaction. Other vaults wait while a transaction is applied.
     #[arg(
         long,
         default_value_t = 500,
         value_parser = clap::value_parser!(u32).range(1..=CHUNK_ITEMS_MAX)
     )]
     chunk_items: u32,
-    /// Name of the import, under which the cluster deduplicates its transactions [default: random]. With the name,
-    /// content and chunk size of an earlier run, another machine can resume it.
+    /// Import name that the cluster uses to deduplicate transactions [default: random]. Another machine can resume the
+    /// import with the same name, content and chunk size.
     #[arg(long)]
     name: Option<String>,
 }
@@ -76,11 +76,11 @@ struct Source<'a> {
     options: &'a ImportOptions,
     input: Replay,
     format: FileFormat,
-    /// A stream has no manifest, progress file or file of bad lines beside it.
+    /// True for a stream, which has no manifest, progress file or `.bad` file.
     is_stream: bool,
 }
 
-/// Result of checking the whole file.
+/// Result of validating the whole file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct FileSummary {
     chunks: u64,
@@ -95,7 +95,7 @@ impl FileSummary {
     }
 }
 
-/// What one run did.
+/// Statistics of one run.
 struct Imported {
     vault: VaultRef,
     /// Height of the last block of the import.
@@ -113,8 +113,8 @@ pub(crate) async fn run(options: &ImportOptions, global: &GlobalOptions) -> Resu
     if found.bad_lines > 0 && (!options.skip_bad || found.items() == 0) {
         let what = format!("{} has {} bad lines", options.file.display(), found.bad_lines);
         let advice = match found.items() {
-            0 => " and no valid one",
-            _ => " (--skip-bad imports the good ones)",
+            0 => " and no valid lines",
+            _ => " (use --skip-bad to import the valid ones)",
         };
         return Err(Failure::failed(format!("{what}{advice}; nothing was imported")));
     }
@@ -131,7 +131,7 @@ pub(crate) async fn run(options: &ImportOptions, global: &GlobalOptions) -> Resu
 }
 
 impl Source<'_> {
-    /// Records the input. Errors: it cannot be read, or does not match the manifest beside it.
+    /// Opens and records the input. Fails if it cannot be read or does not match its manifest.
     fn open(options: &ImportOptions) -> Result<Source<'_>, Failure> {
         let path = &options.file;
         let input = Input::open(path).map_err(|error| Failure::file(path, &error))?;
@@ -149,7 +149,7 @@ impl Source<'_> {
         Chunks::new(self.input.pass(), self.format, items_max)
     }
 
-    /// Checks the whole input, and shows invalid lines or saves them.
+    /// Validates the whole input, and prints or saves invalid lines.
     fn check(&self) -> Result<FileSummary, Failure> {
         let options = self.options;
         let failed = |error: io::Error| Failure::file(&options.file, &error);
@@ -198,7 +198,7 @@ impl Source<'_> {
     ) -> Result<(String, Option<PathBuf>), Failure> {
         let ImportOptions { file, chunk_items, name, .. } = self.options;
         let sha256 = self.input.measure().sha256();
-        // The cluster skips chunks by their number, so a name must never stand for different chunks.
+        // The cluster deduplicates chunks by number, so a name must always refer to the same chunks.
         let name = match name {
             Some(name) => format!("{}-{chunk_items}-{name}", &sha256[..NAME_DIGEST_LEN]),
             None => client.guarded_name(&format!("import-{:032x}", rand::random::<u128>())),
@@ -210,7 +210,7 @@ impl Source<'_> {
         let new = Progress { vault: vault.to_string(), name, chunk_items: *chunk_items, sha256 };
         if let Some(unfinished) = bulk::load_progress::<Progress>(&path)? {
             check_same_import(&unfinished, &new, self.options).map_err(|problem| {
-                let advice = "or remove this file to begin anew";
+                let advice = "or remove this file to start over";
                 Failure::failed(format!("{}: {problem}, {advice}", path.display()))
             })?;
             return Ok((unfinished.name, Some(path)));
@@ -227,7 +227,7 @@ impl Source<'_> {
     }
 }
 
-/// Checks a snapshot file against the manifest next to it; other files have none.
+/// Verifies a vault snapshot against its manifest. Other files have no manifest.
 fn check_manifest(file: &Path, input: &Replay) -> Result<(), Failure> {
     let manifest = VaultSnapshotManifest::beside(file);
     let checked =
@@ -253,7 +253,7 @@ fn keep(file: &mut Option<BufWriter<Output>>, path: &Path, bad: &BadLine) -> io:
     file.write_all(b"\n")
 }
 
-/// Errors: the unfinished import had another target, chunk size, name or content.
+/// Fails if the unfinished import has a different target, chunk size, name or content.
 fn check_same_import(
     unfinished: &Progress,
     new: &Progress,
@@ -263,17 +263,17 @@ fn check_same_import(
     let is_same_command = (vault, chunk_items) == (&new.vault, &new.chunk_items);
     if is_same_command && *sha256 != new.sha256 {
         let file = options.file.display();
-        return Err(format!("{file} is not the file of which a part was imported; restore it"));
+        return Err(format!("{file} has changed since it was partially imported; restore it"));
     }
     if is_same_command && (options.name.is_none() || *name == new.name) {
         return Ok(());
     }
     Err(format!(
-        "an import into vault {vault} with --chunk-items {chunk_items} is unfinished; give the same options"
+        "an import into vault {vault} with --chunk-items {chunk_items} is unfinished; rerun it with the same options"
     ))
 }
 
-/// Sends the chunks that the cluster lacks, and waits until all are durable.
+/// Sends the chunks that the cluster does not have yet, and waits until all are durable.
 async fn transfer(
     mut import: Import,
     vault: VaultRef,
@@ -283,7 +283,7 @@ async fn transfer(
     let (path, began, first) = (&source.options.file, Instant::now(), import.next_number());
     let display = ProgressDisplay::with_end(found.items(), "importing");
     if first > 1 {
-        display.complain(&format!("{} chunks are there already", first - 1));
+        display.complain(&format!("resuming: {} chunks are already imported", first - 1));
     }
     if first > found.chunks + 1 {
         let problem = "the cluster has more chunks of this import than the file";
@@ -299,7 +299,7 @@ async fn transfer(
     let mut in_flight: VecDeque<(u64, u64)> = VecDeque::new();
     let mut chunks = source.chunks();
     let interrupted = |error| {
-        Failure::failed(format!("{}: {error}; a part may have been imported", path.display()))
+        Failure::failed(format!("{}: {error}; the file may have been partially imported", path.display()))
     };
     // Invalid lines were reported when the file was checked.
     while let Some(chunk) = chunks.next(&mut |_| Ok(())).map_err(interrupted)? {
@@ -371,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_items_by_time() {
+    fn rate_is_items_per_second() {
         assert_eq!(rate(3_000, Duration::from_millis(1_500)), 2_000);
         assert_eq!(rate(0, Duration::ZERO), 0);
     }

@@ -1,4 +1,4 @@
-//! `lag-report`: how many log entries each replica lacks, also on nodes that are down.
+//! `lag-report`: shows the replication lag of each replica, including replicas on unreachable nodes.
 
 use clap::Args;
 use ledger_proto::v1;
@@ -13,11 +13,11 @@ use crate::output::Format;
 use crate::survey::NodeAnswer;
 use crate::{output, stdio, survey};
 
-const COLUMNS: &[&str] = &["shard", "leader", "member", "behind", "last heard", "now"];
+const COLUMNS: &[&str] = &["shard", "leader", "member", "behind", "last contact", "activity"];
 
 #[derive(Args, Debug)]
 pub(crate) struct LagReportOptions {
-    /// Only replicas that lack at least so many log entries, or for which that is unknown.
+    /// Show only replicas whose lag is at least this many log entries, or unknown.
     #[arg(long, default_value_t = 0, value_name = "ENTRIES")]
     min: u64,
 }
@@ -28,14 +28,14 @@ struct Member {
     leader: Option<String>,
     #[serde(rename = "member")]
     node: String,
-    /// Log entries that it lacks; `None` if nobody knows.
+    /// Replication lag in log entries; `None` if unknown.
     behind: Option<u64>,
-    /// Seconds since its leader, or any node, heard from it.
+    /// Seconds since the last contact with its leader, or with any node.
     silent_seconds: Option<u64>,
     now: String,
 }
 
-/// Prints the cluster's state and every member that is behind.
+/// Prints the cluster's health and every lagging member.
 pub(crate) async fn run(options: &LagReportOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let (_, answers) = survey::ask_all(global).await?;
     let health = ClusterHealth::of(&answers);
@@ -52,7 +52,7 @@ pub(crate) async fn run(options: &LagReportOptions, global: &GlobalOptions) -> R
     exit_with(health.severity())
 }
 
-/// Every member but the leaders, shard by shard.
+/// Returns all members except the leaders, ordered by shard.
 fn members(health: &ClusterHealth, answers: &[NodeAnswer]) -> Vec<Member> {
     let groups = |shard: u64| {
         let statuses = answers.iter().filter_map(|one| one.status.as_ref().ok());
@@ -69,7 +69,7 @@ fn members(health: &ClusterHealth, answers: &[NodeAnswer]) -> Vec<Member> {
         let seen = led.and_then(|(_, group)| {
             group.members.iter().find(|member| member.node_id == node.number)
         });
-        // Without a leader, the longest log that answers is the best that is known.
+        // Without a leader, the longest log among the responding nodes is the best estimate.
         let last = groups(shard.number).map(|(_, group)| group.last_index).max();
         let lacks = own.zip(last).map(|(own, last)| last.saturating_sub(own.last_index));
         Member {
@@ -93,21 +93,21 @@ fn members(health: &ClusterHealth, answers: &[NodeAnswer]) -> Vec<Member> {
     all
 }
 
-/// What a member is doing.
+/// Describes the current activity of a member.
 fn now(own: Option<&v1::GroupStatus>, seen: Option<&v1::MemberStatus>) -> String {
     let Some(own) = own else { return "unreachable".to_owned() };
     match own.snapshot_phase() {
-        v1::SnapshotPhase::Fetching => return "fetches a snapshot".to_owned(),
-        v1::SnapshotPhase::Installing => return "installs a snapshot".to_owned(),
+        v1::SnapshotPhase::Fetching => return "fetching a snapshot".to_owned(),
+        v1::SnapshotPhase::Installing => return "installing a snapshot".to_owned(),
         v1::SnapshotPhase::None | v1::SnapshotPhase::Unspecified => {}
     }
     if !own.damage.is_empty() {
-        return format!("damaged: {}", own.damage);
+        return format!("corrupt: {}", own.damage);
     }
     match seen {
-        _ if own.is_asleep => "hibernates".to_owned(),
-        Some(member) if !member.is_active => "its leader does not hear it".to_owned(),
-        Some(member) if member.lag_entries > 0 => "gets entries".to_owned(),
+        _ if own.is_asleep => "hibernated".to_owned(),
+        Some(member) if !member.is_active => "unreachable from its leader".to_owned(),
+        Some(member) if member.lag_entries > 0 => "catching up".to_owned(),
         _ => "-".to_owned(),
     }
 }
@@ -133,7 +133,7 @@ mod tests {
     use crate::example::answers;
 
     #[test]
-    fn members_that_are_down_are_listed_with_what_their_leader_knows() {
+    fn members_on_unreachable_nodes_use_leader_progress() {
         let mut all = answers(3, &[3], &[&[1, 2, 3], &[1, 2, 3]]);
         let status = all[0].status.as_mut().unwrap();
         status.groups[1].last_index = 100;
@@ -151,7 +151,7 @@ mod tests {
             [
                 "0 0 1 0 now -",
                 "0 0 2 ? 35 s ago unreachable",
-                "1 0 1 4 now gets entries",
+                "1 0 1 4 now catching up",
                 "1 0 2 90 35 s ago unreachable",
             ]
         );

@@ -1,6 +1,7 @@
-//! What `node list` and `shard list` show while the leader of `_system` does not answer: what the other nodes know.
+//! Fallback output of `node list` and `shard list` when the leader of `_system` does not respond.
 //!
-//! Owns which values are unknown then. Must never ask a node, nor show a value that nobody said.
+//! The rows are built from status responses that the other nodes have already sent. Values that only the leader knows
+//! are shown as unknown.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ const SHARD_UNKNOWN: &[&str] = &[
     "dominant_vault",
 ];
 
-/// Prints the nodes, says that this may be out of date, and ends with the exit code of the cluster's state.
+/// Prints the nodes with a staleness warning, and returns the exit code for the cluster's health.
 pub(super) fn nodes(
     global: &GlobalOptions,
     error: &ClientError,
@@ -51,7 +52,7 @@ pub(super) fn nodes(
     end(&health, &warning)
 }
 
-/// The same for the shards.
+/// Like `nodes`, for shards.
 pub(super) fn shards(
     global: &GlobalOptions,
     error: &ClientError,
@@ -69,11 +70,11 @@ pub(super) fn shards(
 fn warning(health: &ClusterHealth, error: &ClientError) -> String {
     let answering = health.nodes.iter().filter(|node| node.summary.is_some()).count();
     let all = counted(health.nodes.len() as u64, "node");
-    let problem = "the leader of `_system` does not answer";
-    format!("{problem}. This is what {answering} of {all} said, and may be out of date: {error}")
+    let problem = "the leader of `_system` did not respond";
+    format!("{problem}; showing possibly stale data from {answering} of {all}: {error}")
 }
 
-/// Without that leader, a cluster is degraded at best.
+/// Prints the warning. Without a `_system` leader, the cluster is at least degraded.
 fn end(health: &ClusterHealth, warning: &str) -> Result<(), Failure> {
     stdio::complain(format_args!("{}: {warning}", program_name()));
     exit_with(health.severity().max(Severity::Degraded))
@@ -102,7 +103,7 @@ fn known_nodes(health: &ClusterHealth) -> Vec<v1::OperatedNode> {
     known.collect()
 }
 
-/// How often each name comes.
+/// Counts the occurrences of each name.
 fn count<'a>(names: impl Iterator<Item = &'a String>) -> BTreeMap<&'a str, u32> {
     let mut counts = BTreeMap::new();
     names.for_each(|name| *counts.entry(name.as_str()).or_default() += 1);
@@ -119,7 +120,7 @@ fn known_shard(shard: &ShardHealth) -> v1::OperatedShard {
     }
 }
 
-/// In place of what becomes of the node, which is unknown, the row says whether it answers.
+/// The node's membership state is unknown, so the row shows its reachability instead.
 fn node_row(health: &NodeHealth, node: &v1::OperatedNode) -> Vec<String> {
     let mut row = cells(rows::node_row(node), NODE_COLUMNS, NODE_UNKNOWN);
     let state = row.iter_mut().zip(NODE_COLUMNS).find(|(_, column)| **column == "state");
@@ -155,7 +156,7 @@ mod tests {
     use crate::example::answers;
 
     #[test]
-    fn only_what_the_other_nodes_said_is_shown() {
+    fn fallback_shows_only_reported_values() {
         let health = ClusterHealth::of(&answers(3, &[1], &[&[1, 2, 3], &[1, 2, 3], &[2, 3]]));
         let known = known_nodes(&health);
         let rows = health.nodes.iter().zip(&known).map(|(health, node)| node_row(health, node));
@@ -176,6 +177,6 @@ mod tests {
             shard.iter().filter(|(_, value)| !value.is_null()).map(|(field, _)| &**field).collect();
         assert_eq!(said.len(), 4, "{said:?}");
         let warning = warning(&health, &ClientError::Malformed("silence"));
-        assert!(warning.contains("what 2 of 3 nodes said"), "{warning}");
+        assert!(warning.contains("data from 2 of 3 nodes"), "{warning}");
     }
 }

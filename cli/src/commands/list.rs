@@ -1,5 +1,5 @@
-//! `list`: verified lists page by page, and unverified ones on request. Without a word it lists what most people want:
-//! the namespaces and their vaults, or what is in one.
+//! `list`: paginated lists, verified unless `--unverified` is given. Without a subcommand, it lists the namespaces and
+//! their vaults, or the content of one vault.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,10 +27,10 @@ const PAGE_ITEMS: u32 = 1_000;
 
 #[derive(Args, Debug)]
 pub(crate) struct ListArguments {
-    /// The namespace, by number or name; id:9 or name:9 if 9 could be either.
+    /// Namespace ID or name. Write id:9 or name:9 to disambiguate.
     #[arg(long, short = 'n', env = "LEDGER_NAMESPACE", global = true)]
     namespace: Option<String>,
-    /// The vault; 0 holds the namespace's own entities.
+    /// Vault ID. Vault 0 holds the namespace-level entities.
     #[arg(long, short = 'v', env = "LEDGER_VAULT", global = true)]
     vault: Option<u64>,
     #[command(subcommand)]
@@ -39,16 +39,16 @@ pub(crate) struct ListArguments {
 
 #[derive(Subcommand, Debug)]
 enum ListCommand {
-    /// Entities by key prefix.
+    /// List entities by key prefix.
     #[command(after_help = examples(&["ledger-cli list entities -n acme -v 1 --prefix config/"]))]
     Entities(ListEntitiesOptions),
-    /// Relationships: all, or by resource, relation or subject.
+    /// List relationships, optionally filtered by resource, relation or subject.
     #[command(after_help = examples(&[
         "ledger-cli list relationships -n acme -v 1",
         "ledger-cli list relationships -n acme -v 1 --resource document:7 --relation viewer",
     ]))]
     Relationships(ListRelationshipsOptions),
-    /// Resources of a type that have a relationship, each listed once.
+    /// List the distinct resources of a type that have at least one relationship.
     #[command(after_help = examples(&["ledger-cli list resources -n acme -v 1 document"]))]
     Resources(ListResourcesOptions),
 }
@@ -64,16 +64,16 @@ struct ListEntitiesOptions {
 
 #[derive(Args, Debug)]
 struct ListRelationshipsOptions {
-    /// Only this resource.
+    /// Filter by resource.
     #[arg(long)]
     resource: Option<String>,
-    /// Only this relation.
+    /// Filter by relation.
     #[arg(long)]
     relation: Option<String>,
-    /// Only this subject.
+    /// Filter by subject.
     #[arg(long)]
     subject: Option<String>,
-    /// Only resources of this type: the part before the first colon.
+    /// Filter by resource type (the part before the first colon).
     #[arg(long, conflicts_with_all = ["resource", "relation", "subject", "unverified"])]
     resource_type: Option<String>,
     #[command(flatten)]
@@ -90,16 +90,16 @@ struct ListResourcesOptions {
 
 #[derive(Args, Debug, Default)]
 struct ListPages {
-    /// Most items to show; 0 for all.
+    /// Maximum number of items to show; 0 for all.
     #[arg(long, default_value_t = 0)]
     limit: usize,
-    /// Height to read at [default: the newest].
+    /// Block height to read at [default: the latest].
     #[arg(long, value_name = "HEIGHT")]
     at_height: Option<u64>,
-    /// Include every write acknowledged before this read.
+    /// Use a linearizable read, which reflects every previously acknowledged write.
     #[arg(long, conflicts_with = "at_height")]
     linearizable: bool,
-    /// Trust the answering node, instead of verifying that the list is correct and complete.
+    /// Trust the responding node instead of verifying that the list is correct and complete.
     #[arg(long)]
     unverified: bool,
 }
@@ -125,7 +125,7 @@ pub(crate) async fn run(arguments: &ListArguments, global: &GlobalOptions) -> Re
             _ => vaults(namespace.as_deref(), global).await,
         };
     };
-    let missing = || Failure::usage("give --namespace; `ledger-cli list` shows those that exist");
+    let missing = || Failure::usage("specify --namespace; `ledger-cli list` shows the existing namespaces");
     let vault = choice(namespace.as_ref().ok_or_else(missing)?);
     match what {
         ListCommand::Entities(options) => entities(options, &vault, global).await,
@@ -134,7 +134,7 @@ pub(crate) async fn run(arguments: &ListArguments, global: &GlobalOptions) -> Re
     }
 }
 
-/// The vaults of a namespace or of all, by the names of the namespaces.
+/// Lists the vaults of one namespace or of all namespaces, with the namespace names.
 async fn vaults(namespace: Option<&str>, global: &GlobalOptions) -> Result<(), Failure> {
     let client = session::connect(global).await?;
     let only = match namespace {
@@ -164,12 +164,12 @@ async fn vaults(namespace: Option<&str>, global: &GlobalOptions) -> Result<(), F
     }
     output::rows(global.format(), VAULT_COLUMNS, rows, &Value::Array(all));
     if namespaces.is_empty() {
-        stdio::complain("there is no namespace yet; `ledger-cli namespace create NAME` makes one");
+        stdio::complain("no namespaces exist yet; create one with `ledger-cli namespace create NAME`");
     }
     Ok(())
 }
 
-/// Everything in a vault, with proof.
+/// Lists and verifies the whole content of a vault.
 async fn everything(vault: &VaultChoice, global: &GlobalOptions) -> Result<(), Failure> {
     for list in [ListSelector::Entities(String::new()), ListSelector::Relationships] {
         let page = &ListPages::default();
@@ -236,7 +236,8 @@ async fn relationships(
     unverified(page, async || pages.next_page().await, show).await
 }
 
-/// With proof, they are derived from all relationships of the type: those of one resource are adjacent.
+/// A verified list of resources is derived from all relationships of the type, in which those of one resource are
+/// adjacent.
 async fn resources(
     ListResourcesOptions { resource_type, page }: &ListResourcesOptions,
     vault: &VaultChoice,
@@ -280,8 +281,8 @@ async fn unverified<T>(
     Ok(())
 }
 
-/// The smallest list covering the filters that one proof can show to be complete, and the relation to filter by if that
-/// list has others.
+/// Returns the narrowest provable list that covers the filters, and the relation to filter by on the client if that
+/// list includes other relations.
 fn relationships_of(options: &ListRelationshipsOptions) -> (ListSelector, Option<String>) {
     let ListRelationshipsOptions { resource, relation, subject, resource_type, .. } = options;
     match (resource.clone(), relation.clone(), subject.clone(), resource_type.clone()) {
@@ -305,14 +306,14 @@ struct Listing<'a> {
     view: View<'a>,
 }
 
-/// What the client makes of the proved list before it is shown.
+/// Client-side transformation of the verified list.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum View<'a> {
-    /// Every item, so a limit on shown items is also one on read items.
+    /// All items, so `--limit` also limits how many are fetched.
     All,
     /// The relationships with this relation.
     Relation(&'a str),
-    /// The resources of the relationships, each once.
+    /// The distinct resources of the relationships.
     Resources,
 }
 
@@ -322,7 +323,7 @@ struct Summary<'a> {
     view: View<'a>,
     /// Items shown.
     count: usize,
-    /// False if `--limit` ended the list.
+    /// False if `--limit` truncated the list.
     is_complete: bool,
 }
 

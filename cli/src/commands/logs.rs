@@ -1,4 +1,4 @@
-//! `logs`: the nodes' logs, from their memory, sorted by time.
+//! `logs`: fetches the in-memory log buffers of the nodes and merges them by time.
 
 use std::time::Duration;
 
@@ -14,41 +14,41 @@ use crate::health::{ClusterHealth, NodeHealth};
 use crate::output::Format;
 use crate::{names, output, program_name, stdio, survey};
 
-/// Pause between two questions with `--follow`.
+/// Poll interval of `--follow`.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// Fields of a JSON line that are shown before the message, or not at all.
 const NOT_REPEATED: [&str; 6] = ["timestamp", "level", "message", "target", "span", "spans"];
 
-/// How important a line is.
+/// Log level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum LevelChoice {
-    /// Each step; only if the node was started with that.
+    /// Step-by-step tracing; available only if the node was started at this level.
     Trace,
-    /// Details; only if the node was started with that.
+    /// Debugging details; available only if the node was started at this level.
     Debug,
-    /// What happens normally.
+    /// Normal operation.
     Info,
-    /// What an operator should know.
+    /// Conditions that may need an operator's attention.
     Warn,
-    /// What failed.
+    /// Failures.
     Error,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct LogsOptions {
-    /// Only lines of this time until now, such as 10m or 1h.
+    /// Show only lines newer than this duration, such as 10m or 1h.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = names::duration)]
     since: Duration,
-    /// Only this node.
+    /// Show only the log of this node.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Only lines of this level and above.
+    /// Minimum log level.
     #[arg(long, value_enum, default_value = "info")]
     level: LevelChoice,
-    /// Only lines that contain this text, in lower or upper case.
+    /// Show only lines that contain this text (case-insensitive).
     #[arg(long, value_name = "TEXT", default_value = "")]
     filter: String,
-    /// Go on with new lines as they come.
+    /// Keep printing new lines as they are logged.
     #[arg(long, short = 'f')]
     follow: bool,
 }
@@ -59,13 +59,13 @@ pub(super) struct NodeLine {
     line: v1::LogLine,
 }
 
-/// How far the log of a node is read.
+/// Read position in a node's log.
 struct Reader<'a> {
     node: &'a NodeHealth,
     request: v1::GetLogLinesRequest,
 }
 
-/// Prints the lines of all nodes, or of one. A node that does not answer is reported on standard error.
+/// Prints the logs of all nodes, or of one. Unresponsive nodes are reported on standard error.
 pub(crate) async fn run(options: &LogsOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let (client, answers) = survey::ask_all(global).await?;
     let client = client.with_deadline(global.deadline);
@@ -80,12 +80,12 @@ pub(crate) async fn run(options: &LogsOptions, global: &GlobalOptions) -> Result
         match node.summary {
             Some(_) => readers.push(Reader { node, request: request.clone() }),
             None => {
-                complain(&format!("node {} does not answer; its log is missing here", node.name))
+                complain(&format!("node {} did not respond; its log is omitted", node.name))
             }
         }
     }
     if readers.is_empty() {
-        return Err(Failure::failed("no node's log can be read; try `kubectl logs`"));
+        return Err(Failure::failed("failed to read the log of any node; try `kubectl logs`"));
     }
     loop {
         let mut lines = Vec::new();
@@ -111,7 +111,7 @@ fn complain(what: &str) {
     stdio::complain(format_args!("{}: {what}", program_name()));
 }
 
-/// The request for all lines of this time.
+/// Builds the request for all matching lines newer than `since`.
 pub(super) fn request(
     since: Duration,
     level: LevelChoice,
@@ -132,7 +132,7 @@ pub(super) fn request(
     }
 }
 
-/// Adds all further lines, page by page, and advances the request. After an error, the lines before it are there.
+/// Fetches all remaining pages into `lines` and advances the request. On error, `lines` keeps what was fetched so far.
 pub(super) async fn read_on(
     client: &Client,
     address: &str,
@@ -142,7 +142,7 @@ pub(super) async fn read_on(
     loop {
         let page = client.log_lines_of(address, request).await?;
         lines.extend(page.lines);
-        // What is too old was passed: a slow answer must not make later lines too old.
+        // The cursor is past the old lines. Drop the age limit, so that a slow response does not exclude later lines.
         (request.after_number, request.max_age_seconds) = (page.last_number, 0);
         if page.is_last {
             return Ok(());
@@ -165,7 +165,7 @@ fn show(line: &NodeLine, format: Format) {
     }
 }
 
-/// A JSON line for people.
+/// Formats a JSON log line in human-readable form.
 fn readable(node: &str, fields: &Map<String, Value>) -> String {
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),

@@ -19,7 +19,7 @@ commands! {
         /// List all namespaces.
         ["ledger-cli namespace list --deleted"]
         List(ListOptions) => list,
-        /// Delete a namespace whose vaults are all deleted. Its number is never reused; its name is free again.
+        /// Delete a namespace that has no vaults left. Its name can be reused, but its ID never is.
         ["ledger-cli namespace delete acme"]
         Delete(DeleteOptions) => delete,
         /// Show a namespace.
@@ -30,14 +30,14 @@ commands! {
 
 #[derive(Args, Debug)]
 pub(crate) struct CreateOptions {
-    /// Its name: unique in the cluster, not a number.
+    /// Name of the namespace. It must be unique in the cluster and must not be a number.
     name: String,
 }
 
 async fn create(options: &CreateOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let name = &options.name;
     if let NamespaceChoice::Either(_) = names::namespace(name) {
-        return Err(Failure::usage("a name that is a number is taken for another namespace"));
+        return Err(Failure::usage("a namespace name must not be a number: it would be mistaken for an ID"));
     }
     let id = session::connect(global).await?.create_namespace(name).await?;
     let facts = [("namespace", id.to_string()), ("name", name.clone())];
@@ -47,7 +47,7 @@ async fn create(options: &CreateOptions, global: &GlobalOptions) -> Result<(), F
 
 #[derive(Args, Debug)]
 pub(crate) struct ListOptions {
-    /// Include deleted ones.
+    /// Include deleted namespaces.
     #[arg(long)]
     deleted: bool,
 }
@@ -64,7 +64,7 @@ async fn list(options: &ListOptions, global: &GlobalOptions) -> Result<(), Failu
 
 #[derive(Args, Debug)]
 pub(crate) struct DeleteOptions {
-    /// Its number or name.
+    /// Namespace ID or name.
     namespace: String,
     #[command(flatten)]
     confirmation: YesOption,
@@ -84,7 +84,7 @@ async fn delete(options: &DeleteOptions, global: &GlobalOptions) -> Result<(), F
 
 #[derive(Args, Debug)]
 pub(crate) struct GetOptions {
-    /// Its number or name.
+    /// Namespace ID or name.
     namespace: String,
 }
 

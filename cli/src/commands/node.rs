@@ -1,4 +1,4 @@
-//! `node`: the nodes of the cluster, and taking them out of use.
+//! `node`: lists, drains and decommissions nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,23 +17,23 @@ use crate::output::Format;
 use crate::survey::Answered;
 use crate::{names, output, session, stdio, survey};
 
-/// Pause between two looks at nodes that are waited for.
+/// Poll interval of `--wait`.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Looks in a row that may fail while nodes are waited for: the leader of `_system` may itself be among them.
+/// Consecutive failed polls that `--wait` tolerates, because the leader of `_system` may be one of the departing nodes.
 pub(super) const FAILURES_MAX: u32 = 6;
 
 commands! {
     NodeCommand {
-        /// List the nodes, and below what keeps a change waiting.
+        /// List the nodes, and anything that blocks a pending change.
         ["ledger-cli node list"]
         List(NoOptions) => list,
-        /// Move all replicas away from nodes, which stay members.
+        /// Move all replicas off the given nodes. The nodes remain cluster members.
         [
             "ledger-cli node drain 2 --wait",
             "ledger-cli node drain 2 --off",
         ]
         Drain(DrainOptions) => drain,
-        /// Move all replicas away from nodes, which then leave the cluster for good.
+        /// Move all replicas off the given nodes, then remove the nodes from the cluster permanently.
         [
             "ledger-cli node decommission 3 4 --dry-run",
             "ledger-cli node decommission 3 4 --wait",
@@ -59,16 +59,16 @@ async fn list(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
 
 #[derive(Args, Debug)]
 pub(crate) struct DrainOptions {
-    /// The nodes, by name; id:3 for the node with the number 3, zone:east for all nodes of a zone.
+    /// Node names. Write id:3 for the node with ID 3, or zone:east for all nodes in a zone.
     #[arg(required = true)]
     nodes: Vec<String>,
-    /// Take them back: they get replicas again.
+    /// Cancel the drain, so that the nodes receive replicas again.
     #[arg(long, conflicts_with = "wait")]
     off: bool,
-    /// Show what would happen and change nothing.
+    /// Show the plan without changing anything.
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
-    /// Wait until nothing is left on them.
+    /// Wait until the nodes have no replicas left.
     #[arg(long)]
     wait: bool,
 }
@@ -84,14 +84,14 @@ async fn drain(options: &DrainOptions, global: &GlobalOptions) -> Result<(), Fai
 
 #[derive(Args, Debug)]
 pub(crate) struct DecommissionOptions {
-    /// The nodes, by name; id:3 for the node with the number 3, zone:east for all nodes of a zone. All of them are
-    /// checked together.
+    /// Node names. Write id:3 for the node with ID 3, or zone:east for all nodes in a zone. The safety checks consider
+    /// all given nodes together.
     #[arg(required = true)]
     nodes: Vec<String>,
-    /// Show what would happen and change nothing.
+    /// Show the plan without changing anything.
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
-    /// Wait until they have left.
+    /// Wait until the nodes have left the cluster.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -105,7 +105,7 @@ async fn decommission(
     let client = session::connect(global).await?;
     let nodes = resolve(&client, &options.nodes).await?;
     if !options.dry_run && !options.confirmation.yes {
-        output::confirm(&format!("the membership and the copies of {}", options.nodes.join(", ")))?;
+        output::confirm(&format!("the membership and replicas of {}", options.nodes.join(", ")))?;
     }
     let plan = client.decommission_nodes(&nodes, options.dry_run).await?;
     show_plan(global.format(), &plan);
@@ -116,7 +116,7 @@ async fn decommission(
     }
 }
 
-/// Waits until each of the nodes is done or not listed any more, and tells what is left whenever that changes.
+/// Waits until every node is done or no longer listed, and prints the remaining work whenever it changes.
 async fn wait(
     client: &Client,
     nodes: &[NodeId],
@@ -145,7 +145,7 @@ async fn wait(
             format!("{}: {} replicas left", node.name, node.replicas + node.replicas_leaving)
         });
         let names: Vec<&str> = left.iter().map(|node| node.name.as_str()).collect();
-        // Only for those who watch: what is waited for does not depend on it.
+        // Used only for progress output, so errors are ignored.
         let moving = moving_texts(&client.list_shards().await.unwrap_or_default(), &names);
         let obstacles = answer.obstacles.iter().map(|obstacle| format!("waits: {obstacle}"));
         let text = counts.chain(moving).chain(obstacles).collect::<Vec<_>>().join("; ");
@@ -162,7 +162,7 @@ async fn resolve(client: &Client, texts: &[String]) -> Result<Vec<NodeId>, Failu
     chosen(&nodes, texts).map_err(Failure::usage)
 }
 
-/// The nodes that the texts mean, each of them once.
+/// Resolves node arguments to distinct node IDs.
 fn chosen(nodes: &[v1::OperatedNode], texts: &[String]) -> Result<Vec<NodeId>, String> {
     let known: Vec<(&str, NodeId)> =
         nodes.iter().map(|node| (node.name.as_str(), NodeId(node.node_id))).collect();
@@ -176,7 +176,7 @@ fn chosen(nodes: &[v1::OperatedNode], texts: &[String]) -> Result<Vec<NodeId>, S
     Ok(chosen.into_iter().collect())
 }
 
-/// All nodes of a zone. Errors: it has none.
+/// Returns all nodes in a zone. Fails if there are none.
 fn of_zone(nodes: &[v1::OperatedNode], zone: &str) -> Result<Vec<NodeId>, String> {
     let with_zone = || nodes.iter().filter(|node| !node.zone.is_empty());
     let found = with_zone().filter(|node| node.zone == zone).map(|node| NodeId(node.node_id));
@@ -187,8 +187,8 @@ fn of_zone(nodes: &[v1::OperatedNode], zone: &str) -> Result<Vec<NodeId>, String
     let zones: BTreeSet<&str> = with_zone().map(|node| node.zone.as_str()).collect();
     let zones: Vec<&str> = zones.into_iter().collect();
     Err(match zones.is_empty() {
-        true => "no node has a zone: LEDGER_ZONE sets it".to_owned(),
-        false => format!("no node is in zone {zone}; there are {}", zones.join(", ")),
+        true => "no node has a zone; set LEDGER_ZONE on the nodes".to_owned(),
+        false => format!("no node is in zone {zone}; known zones: {}", zones.join(", ")),
     })
 }
 
@@ -211,7 +211,7 @@ mod tests {
         };
         assert_eq!(choose(&["2", "id:1"]), Ok(vec![NodeId(1), NodeId(3)]));
         assert_eq!(choose(&["zone:east", "1"]), Ok(vec![NodeId(2), NodeId(3)]));
-        let unknown = "no node is in zone south; there are east, west";
+        let unknown = "no node is in zone south; known zones: east, west";
         assert_eq!(choose(&["0", "zone:south"]), Err(unknown.to_owned()));
         assert!(choose(&["zone:"]).is_err());
         let without = [node(1, "0", "")];

@@ -35,28 +35,28 @@ const ENTITY_OPTIONS: [&str; 10] = [
 pub(crate) struct PutOptions {
     #[command(flatten)]
     vault: VaultChoice,
-    /// Relationships to create, resource#relation@subject; all in one transaction. They cannot expire or have a
+    /// Relationships to create in one transaction, as resource#relation@subject. Relationships have no expiry or
     /// condition.
     #[arg(value_parser = names::relationship)]
     relationships: Vec<Relationship>,
     #[command(flatten)]
     parts: RelationshipParts,
-    /// Entity to set.
+    /// Key of the entity to set.
     #[arg(long, short = 'k')]
     key: Option<String>,
-    /// Its value as text.
+    /// Entity value as text.
     #[arg(long, requires = "key", conflicts_with_all = ["value_hex", "value_file"])]
     value: Option<String>,
-    /// Its value as hexadecimal digits.
+    /// Entity value in hexadecimal.
     #[arg(long, requires = "key", conflicts_with = "value_file")]
     value_hex: Option<String>,
-    /// File that holds its value.
+    /// Read the entity value from this file.
     #[arg(long, requires = "key", value_name = "FILE")]
     value_file: Option<PathBuf>,
-    /// The entity counts as absent after this time.
+    /// Time to live of the entity, such as 10m.
     #[arg(long, requires = "key", value_parser = names::duration, conflicts_with = "expires_at")]
     ttl: Option<Duration>,
-    /// The entity counts as absent from this time on, Unix seconds.
+    /// Expiry time of the entity, in Unix seconds.
     #[arg(long, requires = "key", value_parser = clap::value_parser!(u64).range(1..))]
     expires_at: Option<u64>,
     #[command(flatten)]
@@ -66,16 +66,16 @@ pub(crate) struct PutOptions {
 #[derive(Args, Debug)]
 #[group(multiple = false)]
 pub(crate) struct ConditionOptions {
-    /// Only if the entity is absent.
+    /// Write only if the entity does not exist.
     #[arg(long, requires = "key")]
     if_absent: bool,
-    /// Only if the entity is present.
+    /// Write only if the entity exists.
     #[arg(long, requires = "key")]
     if_present: bool,
-    /// Only if the block of this height changed the entity last.
+    /// Write only if the entity was last modified at this block height.
     #[arg(long, requires = "key", value_name = "HEIGHT")]
     if_version: Option<u64>,
-    /// Only if the entity has this value.
+    /// Write only if the entity currently has this value.
     #[arg(long, requires = "key", value_name = "TEXT")]
     if_value: Option<String>,
 }
@@ -84,12 +84,12 @@ pub(crate) struct ConditionOptions {
 pub(crate) struct DeleteOptions {
     #[command(flatten)]
     vault: VaultChoice,
-    /// Relationships to delete, resource#relation@subject.
+    /// Relationships to delete, as resource#relation@subject.
     #[arg(value_parser = names::relationship)]
     relationships: Vec<Relationship>,
     #[command(flatten)]
     parts: RelationshipParts,
-    /// Entities to delete.
+    /// Key of an entity to delete; may be repeated.
     #[arg(long = "key", short = 'k')]
     keys: Vec<String>,
 }
@@ -99,7 +99,7 @@ pub(crate) async fn put(options: &PutOptions, global: &GlobalOptions) -> Result<
     let mut operations: Vec<Operation> =
         given(&options.relationships, &options.parts).map(create).collect();
     if options.key.is_none() && operations.is_empty() {
-        return Err(Failure::failed("give --key with a value, or relationships"));
+        return Err(Failure::failed("specify --key with a value, or at least one relationship"));
     }
     let (client, vault) = session::open_to_change(global, &options.vault).await?;
     // Computed after connecting, so that connecting does not use up the time to live.
@@ -124,7 +124,7 @@ pub(crate) async fn delete(options: &DeleteOptions, global: &GlobalOptions) -> R
     let entities = options.keys.iter().map(|key| Operation::DeleteEntity { key: key.clone() });
     let operations: Vec<Operation> = relationships.chain(entities).collect();
     if operations.is_empty() {
-        return Err(Failure::failed("give --key, or relationships"));
+        return Err(Failure::failed("specify --key or at least one relationship"));
     }
     let (client, vault) = session::open_to_change(global, &options.vault).await?;
     let receipt = client.write(vault, operations).await?;
@@ -155,7 +155,7 @@ fn value(options: &PutOptions) -> Result<Vec<u8>, Failure> {
             files::read(path, VALUE_BYTES_MAX as u64).map_err(|error| Failure::file(path, &error))
         }
         (None, None, None) => {
-            Err(Failure::failed("--key needs --value, --value-hex or --value-file"))
+            Err(Failure::failed("--key requires --value, --value-hex or --value-file"))
         }
     }
 }
@@ -165,7 +165,7 @@ fn expires_at(options: &PutOptions) -> Result<u64, Failure> {
     Ok(end_of_life(names::unix_time()?, ttl))
 }
 
-/// The expiry second of an entity that must live for at least `ttl`: it is absent from the start of that second.
+/// Returns the expiry time for `ttl`, rounded up because an entity expires at the start of its expiry second.
 fn end_of_life(now: Duration, ttl: Duration) -> u64 {
     now.saturating_add(ttl).as_secs().saturating_add(1)
 }
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_to_live_is_a_minimum() {
+    fn ttl_is_rounded_up() {
         for now_ms in [10_000, 10_001, 10_500, 10_999] {
             for ttl_ms in [1, 999, 1_000, 1_001, 60_000] {
                 let (now, ttl) = (Duration::from_millis(now_ms), Duration::from_millis(ttl_ms));

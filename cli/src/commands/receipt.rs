@@ -1,4 +1,4 @@
-//! `receipt`: a transaction, with proof that it is in its block.
+//! `receipt`: shows a transaction and verifies its inclusion proof.
 
 use std::path::PathBuf;
 
@@ -19,13 +19,13 @@ use crate::{names, output};
 pub(crate) struct ReceiptOptions {
     #[command(flatten)]
     vault: VaultChoice,
-    /// Block that contains the transaction, as shown by `put`.
+    /// Height of the block that contains the transaction, as shown by `put`.
     #[arg(long)]
     height: u64,
     /// Transaction ID, 32 hexadecimal digits.
     #[arg(long, required_unless_present = "index", value_parser = names::transaction)]
     tx: Option<TxId>,
-    /// Transaction by its index in the block, from 0.
+    /// Index of the transaction in the block, starting at 0.
     #[arg(long, conflicts_with = "tx")]
     index: Option<u32>,
     /// Save the receipt to a file for `verify`.
@@ -37,7 +37,7 @@ pub(crate) async fn run(options: &ReceiptOptions, global: &GlobalOptions) -> Res
     let transaction = match (options.tx, options.index) {
         (Some(tx_id), _) => TransactionChoice::Id(tx_id),
         (None, Some(index)) => TransactionChoice::Index(index),
-        (None, None) => return Err(Failure::failed("give --tx or --index")),
+        (None, None) => return Err(Failure::failed("specify --tx or --index")),
     };
     let session = verified::open(global, &options.vault).await?;
     let vault = session.vault;

@@ -1,7 +1,8 @@
-//! `recover-quorum`: gives up nodes that are lost for good, and lets shards without a majority go on with what is left.
+//! `recover-quorum`: removes permanently lost nodes, and restarts shards that lost their quorum from surviving
+//! replicas.
 //!
-//! Owns the order of the steps: `_system` first, since it records everything else. Must never change anything without the
-//! cluster's ID.
+//! `_system` is recovered first, because it records the recovery of all other shards. Nothing changes unless the
+//! operator confirms with the cluster ID.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,26 +20,26 @@ use crate::progress_display::ProgressDisplay;
 use crate::survey::NodeAnswer;
 use crate::{names, output, stdio, survey};
 
-/// What a node on another machine answers to a confirmed call.
+/// The blocker that a node returns for a confirmed request from another machine.
 const ELSEWHERE: &str = "REMOTE_REQUEST";
 const COLUMNS: &[&str] =
-    &["shard", "vaults", "goes on with", "last entry", "last write", "others left"];
-/// Pause between two questions whether all vaults are open again.
+    &["shard", "vaults", "recover from", "last entry", "last write", "others left"];
+/// Poll interval while waiting for all vaults to reopen.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Questions in a row that may fail: `_system` may have to elect a leader.
+/// Consecutive failed polls that are tolerated, because `_system` may have to elect a leader.
 const FAILURES_MAX: u32 = 40;
 
 #[derive(Args, Debug)]
 pub(crate) struct RecoverQuorumOptions {
-    /// Names of the nodes that are lost for good, separated by commas. They never come back.
+    /// Comma-separated names of the permanently lost nodes. They can never rejoin.
     #[arg(long, required = true, value_name = "NAMES", value_delimiter = ',')]
     lost: Vec<String>,
-    /// The ID of the cluster, which this command shows. Without it nothing changes.
+    /// Cluster ID, as printed by a run without this option. Without it, nothing is changed.
     #[arg(long, value_name = "CLUSTER_ID")]
     confirm: Option<String>,
 }
 
-/// Shows what would be left, or goes on with it and waits until every vault can be used.
+/// Prints the recovery plan or, if confirmed, executes it and waits until every vault is available.
 pub(crate) async fn run(
     options: &RecoverQuorumOptions,
     global: &GlobalOptions,
@@ -61,13 +62,13 @@ pub(crate) async fn run(
         show(global.format(), &shards, false);
         let lost = options.lost.join(", ");
         let advice = format!(
-            "nothing was changed; --confirm {cluster} removes these nodes for good: {lost}"
+            "nothing was changed; --confirm {cluster} permanently removes these nodes: {lost}"
         );
         stdio::complain(advice);
         return Ok(());
     };
     if *confirmed != cluster {
-        return Err(Failure::usage(format!("the ID of this cluster is {cluster}")));
+        return Err(Failure::usage(format!("--confirm does not match the cluster ID {cluster}")));
     }
     if !has_directory {
         recover_directory(&client, &answers, &lost, &cluster).await?;
@@ -78,14 +79,14 @@ pub(crate) async fn run(
     wait(&client, &lost).await?;
     show(global.format(), &answer.shards, true);
     if !has_directory {
-        let advice = "the keys of _system are new: give clients what `ledger-cli trust export FILE` \
-                      writes, and new state directories";
+        let advice = "the keys of _system have changed: give clients a new trust bundle from `ledger-cli trust export FILE`, and \
+         new state directories";
         stdio::complain(advice);
     }
     Ok(())
 }
 
-/// Lets `_system` go on with the surviving replica that has most. The nodes compare what they have themselves.
+/// Recovers `_system` from the most up-to-date surviving replica. The nodes compare their logs themselves.
 async fn recover_directory(
     client: &Client,
     answers: &[NodeAnswer],
@@ -98,8 +99,8 @@ async fn recover_directory(
     ask_here(addresses, |address| client.recover_directory(address, lost, cluster)).await
 }
 
-/// Asks one node after the other until one agrees: only those on this machine may. Errors: what the last of these says, or
-/// that there is none.
+/// Tries each node until one accepts the request; only nodes on this machine do. Fails with the last error from a local
+/// node, or if there is no local node.
 async fn ask_here<'a, T, F>(
     addresses: impl Iterator<Item = &'a str>,
     ask: impl Fn(&'a str) -> F,
@@ -107,7 +108,7 @@ async fn ask_here<'a, T, F>(
 where
     F: Future<Output = Result<T, ClientError>>,
 {
-    let mut refused = Failure::failed("no node here answers: run this command on a node's machine");
+    let mut refused = Failure::failed("no local node responded: run this command on a node's machine");
     for address in addresses {
         match ask(address).await {
             Ok(answer) => return Ok(answer),
@@ -119,16 +120,16 @@ where
     Err(refused)
 }
 
-/// Waits until no shard has closed vaults any more.
+/// Waits until all recovered shards have reopened their vaults.
 async fn wait(client: &Client, lost: &[NodeId]) -> Result<(), Failure> {
-    let (display, mut failures) = (ProgressDisplay::without_end("opening the vaults"), 0);
+    let (display, mut failures) = (ProgressDisplay::without_end("reopening vaults"), 0);
     loop {
         match client.plan_quorum_recovery(lost).await {
             Ok(answer) if answer.unfinished.is_empty() => return Ok(()),
             Ok(answer) => {
                 failures = 0;
                 let closed = answer.unfinished.len();
-                display.reach(0, || format!("{closed} shards are not open yet"));
+                display.reach(0, || format!("waiting for {closed} shards to reopen"));
             }
             Err(error) if failures >= FAILURES_MAX => return Err(error.into()),
             Err(_) => failures += 1,
@@ -137,7 +138,7 @@ async fn wait(client: &Client, lost: &[NodeId]) -> Result<(), Failure> {
     }
 }
 
-/// What the nodes have of shards without a majority, while there is no `_system` to ask.
+/// Derives the surviving replicas of shards without a quorum from node statuses, for when `_system` is unavailable.
 fn left(answers: &[NodeAnswer], health: &ClusterHealth) -> Vec<v1::RecoveredShard> {
     let without = health.shards.iter().filter(|shard| !shard.has_majority);
     let shards = without.map(|shard| {
@@ -147,7 +148,7 @@ fn left(answers: &[NodeAnswer], health: &ClusterHealth) -> Vec<v1::RecoveredShar
             let group = groups.find(|group| group.group == shard.number)?;
             Some(v1::SurvivingReplica {
                 node: status.node.as_ref()?.name.clone(),
-                // A status has the term of the election instead.
+                // A status reports the current term, not the term of the last log entry.
                 last_term: 0,
                 last_index: group.last_index,
                 last_command_unix_ns: 0,
@@ -166,11 +167,11 @@ fn show(format: Format, shards: &[v1::RecoveredShard], is_done: bool) {
         return output::document(&json!({ "recovered": is_done, "shards": json }));
     }
     if shards.is_empty() {
-        return stdio::line(&["every shard has a majority without these nodes"]);
+        return stdio::line(&["every shard has a quorum without these nodes"]);
     }
     let said = match is_done {
-        true => "these shards went on; what only lost nodes had is gone",
-        false => "these shards would go on; what only lost nodes had would be gone",
+        true => "these shards were recovered; writes stored only on the lost nodes are gone",
+        false => "these shards would be recovered; writes stored only on the lost nodes would be gone",
     };
     stdio::line(&[said]);
     output::rows(format, COLUMNS, shards.iter().map(row).collect(), &Value::Null);
@@ -192,7 +193,7 @@ fn row(shard: &v1::RecoveredShard) -> Vec<String> {
     ]
 }
 
-/// How long ago this was.
+/// Formats the age of a timestamp.
 fn age(unix_ns: u64) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     match unix_ns {
@@ -223,7 +224,7 @@ mod tests {
     use crate::example::answers;
 
     #[test]
-    fn what_is_left_is_shown_with_the_best_replica_first() {
+    fn survivors_are_sorted_by_longest_log() {
         let mut answers = answers(5, &[3, 4, 5], &[&[1, 2, 3, 4, 5], &[1, 2, 3]]);
         for (last_index, answer) in [7, 9].into_iter().zip(&mut answers) {
             answer.status.as_mut().unwrap().groups[0].last_index = last_index;

@@ -1,4 +1,4 @@
-//! `recover-vault`: gives diverged replicas of a vault the state of the others.
+//! `recover-vault`: rebuilds diverged replicas of a vault from healthy ones.
 
 use std::time::Duration;
 
@@ -18,32 +18,32 @@ use crate::health::{ClusterHealth, NodeHealth, Severity};
 use crate::output::Format;
 use crate::{names, output, stdio, survey};
 
-/// Pause before a node is asked again how far it is.
+/// Poll interval for the progress of a repair.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 pub(crate) struct RecoverVaultOptions {
     #[command(flatten)]
     vault: VaultChoice,
-    /// Only on this node [default: on every node where it is in quarantine].
+    /// Repair only this node [default: every node that has quarantined the vault].
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Try again although it failed before.
+    /// Retry even if earlier repairs failed.
     #[arg(long)]
     force: bool,
-    /// Do not wait for the end. It may take as long as copying the vault's shard.
+    /// Do not wait for the repair, which may take as long as copying the vault's shard.
     #[arg(long)]
     no_wait: bool,
 }
 
-/// What became of one replica.
+/// Repair outcome of one replica.
 struct Outcome {
     answer: v1::RecoverVaultResponse,
-    /// It was in quarantine.
+    /// True if the replica was quarantined.
     had_diverged: bool,
 }
 
-/// Repairs one node after the other, and prints what became of each.
+/// Repairs the nodes one at a time, and prints each outcome.
 pub(crate) async fn run(
     options: &RecoverVaultOptions,
     global: &GlobalOptions,
@@ -61,7 +61,7 @@ pub(crate) async fn run(
     for node in asked {
         match recover(&client, &node.address, vault, options).await {
             Ok(outcome) => outcomes.push((node.name.as_str(), outcome)),
-            // The others are asked all the same.
+            // Continue with the remaining nodes.
             Err(failure) => failures.push((node.name.as_str(), failure)),
         }
     }
@@ -84,10 +84,10 @@ pub(crate) async fn run(
                 outcomes.iter().map(|(node, outcome)| format!("node {node}: {}", say(outcome)));
             lines.for_each(|line| stdio::line(&[line]));
             for (node, failure) in &failures {
-                stdio::line(&[format!("node {node}: {}; repeat this", failure.message())]);
+                stdio::line(&[format!("node {node}: {}; rerun this command", failure.message())]);
             }
             for node in &silent {
-                let advice = "does not answer: repeat this when it is back";
+                let advice = "did not respond; rerun this command when the node is back";
                 stdio::line(&[format!("node {}: {advice}", node.name)]);
             }
         }
@@ -98,7 +98,7 @@ pub(crate) async fn run(
     exit_with(if has_failed { Severity::Degraded } else { Severity::Fine })
 }
 
-/// Asks the node until it is done, or once if the operator does not want to wait.
+/// Polls the node until the repair completes, or sends a single request with `--no-wait`.
 async fn recover(
     client: &Client,
     address: &str,
@@ -116,7 +116,7 @@ async fn recover(
             progress.finish_and_clear();
             return Ok(Outcome { answer, had_diverged });
         }
-        // Otherwise an attempt that fails would be repeated for ever.
+        // Force only once, or a failing repair would be retried forever.
         force = false;
         progress.set_message(answer.message);
         progress.tick();
@@ -126,7 +126,7 @@ async fn recover(
 
 fn say(outcome: &Outcome) -> String {
     match (outcome.answer.health_status(), outcome.had_diverged) {
-        (v1::VaultHealthProto::Healthy, true) => "has the signed history again".to_owned(),
+        (v1::VaultHealthProto::Healthy, true) => "repaired; the replica matches the signed history".to_owned(),
         _ => outcome.answer.message.clone(),
     }
 }

@@ -1,4 +1,4 @@
-//! `remove-expired`: removes expired entities in one vault, a namespace or all.
+//! `remove-expired`: removes expired entities from one vault, one namespace or all namespaces.
 
 use clap::Args;
 use ledger_client::RemovalScope;
@@ -12,18 +12,19 @@ use crate::{output, session, stdio};
 /// Ignores the environment's namespace and vault: the target must be explicit.
 #[derive(Args, Debug)]
 pub(crate) struct RemoveExpiredOptions {
-    /// In all vaults of this namespace, by number or name, and among its own entities.
+    /// Remove from all vaults of this namespace (ID or name), including its namespace-level entities.
     #[arg(long, short = 'n', required_unless_present = "all", conflicts_with = "all")]
     namespace: Option<String>,
-    /// Only in this vault of the namespace; 0 holds the namespace's own entities.
+    /// Remove only from this vault of the namespace. Vault 0 holds the namespace-level entities.
     #[arg(long, short = 'v', requires = "namespace", conflicts_with = "all")]
     vault: Option<u64>,
-    /// In all vaults of all namespaces.
+    /// Remove from all vaults of all namespaces.
     #[arg(long)]
     all: bool,
 }
 
-/// Removes all expired entities, in as many calls as needed. Fails if a call removes nothing and is not done either.
+/// Removes all expired entities, with as many requests as needed. Fails if a request neither finishes nor makes
+/// progress.
 pub(crate) async fn run(
     options: &RemoveExpiredOptions,
     global: &GlobalOptions,
@@ -48,7 +49,7 @@ pub(crate) async fn run(
         }
         stdio::complain(&removed.message);
         if removed.expired_count == 0 {
-            return Err(Failure::failed(format!("{entities} expired entities removed, not all")));
+            return Err(Failure::failed(format!("removed {entities} expired entities, but failed to remove the rest")));
         }
     };
     let json = json!({ "entities": entities, "vaults": vaults });

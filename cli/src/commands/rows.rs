@@ -1,7 +1,4 @@
-//! How nodes and shards are shown: one row each, and the same as JSON; how far the replicas are that nodes get; and
-//! what a change leads to.
-//!
-//! Owns the columns, fields and texts. Must never ask a node.
+//! Table and JSON formatting for nodes, shards, replica transfers and move plans. This module sends no requests.
 
 use ledger_proto::v1;
 use serde_json::{Value, json};
@@ -63,11 +60,11 @@ pub(super) const SHARD_COLUMNS: &[&str] =
     &["shard", "nodes", "leader", "vaults", "bytes", "writes/s", "reads/s", "load", "change"];
 
 pub(super) fn shard_row(shard: &v1::OperatedShard) -> Vec<String> {
-    let parts = [("adds", added_text(shard)), ("leaves", shard.removing.join(", "))];
+    let parts = [("adding", added_text(shard)), ("removing", shard.removing.join(", "))];
     let parts = parts.iter().filter(|(_, nodes)| !nodes.is_empty());
     let mut change: Vec<String> = parts.map(|(verb, nodes)| format!("{verb} {nodes}")).collect();
     if shard.brings_vaults_to != 0 {
-        change.push(format!("brings vaults to {}", shard.brings_vaults_to));
+        change.push(format!("moving vaults to {}", shard.brings_vaults_to));
     }
     vec![
         shard.shard.to_string(),
@@ -85,7 +82,7 @@ pub(super) fn shard_row(shard: &v1::OperatedShard) -> Vec<String> {
 fn load_text(shard: &v1::OperatedShard) -> String {
     match &shard.dominant_vault {
         Some(vault) => {
-            format!("hot, and a split does not help: vault {} takes most", vault_text(vault))
+            format!("hot, and a split does not help: vault {} dominates the load", vault_text(vault))
         }
         None if shard.is_hot => "hot".to_owned(),
         None => String::new(),
@@ -124,7 +121,7 @@ pub(super) fn shard_json(shard: &v1::OperatedShard) -> Value {
     })
 }
 
-/// The nodes that get a replica of the shard, each with how much of it has arrived.
+/// Lists the nodes that are receiving a replica of the shard, with the progress of each transfer.
 fn added_text(shard: &v1::OperatedShard) -> String {
     let nodes =
         shard.adding.iter().map(|node| match shard.copies.iter().find(|copy| copy.node == *node) {
@@ -134,8 +131,8 @@ fn added_text(shard: &v1::OperatedShard) -> String {
     nodes.collect::<Vec<_>>().join(", ")
 }
 
-/// What is being copied so that these nodes can lose their replicas. In steps of ten percent, because it is printed
-/// whenever it changes.
+/// Describes the transfers that move replicas off the nodes in `from`. Progress is rounded down to ten percent, because
+/// the text is printed whenever it changes.
 pub(super) fn moving_texts(shards: &[v1::OperatedShard], from: &[&str]) -> Vec<String> {
     let leaves = |shard: &&v1::OperatedShard| {
         shard.removing.iter().any(|node| from.contains(&node.as_str()))
@@ -143,7 +140,7 @@ pub(super) fn moving_texts(shards: &[v1::OperatedShard], from: &[&str]) -> Vec<S
     let moving = shards.iter().filter(leaves).flat_map(|shard| {
         shard.copies.iter().map(move |copy| {
             let percent = percent(copy) / 10 * 10;
-            format!("shard {} goes to {}, {percent} %", shard.shard, copy.node)
+            format!("moving shard {} to {}, {percent} %", shard.shard, copy.node)
         })
     });
     moving.collect()
@@ -154,7 +151,7 @@ fn percent(copy: &v1::ReplicaCopy) -> u64 {
     u64::try_from(u128::from(received) * 100 / u128::from(copy.bytes.max(1))).unwrap_or(100)
 }
 
-/// Prints every move and their sum, or JSON.
+/// Prints every move and a summary, or JSON.
 pub(super) fn show_plan(format: Format, plan: &v1::MovePlan) {
     if format == Format::Json {
         return output::document(&plan_json(plan));
@@ -181,8 +178,8 @@ fn plan_json(plan: &v1::MovePlan) -> Value {
 /// `shard 7: 3 → 5, 1.2 GiB`.
 fn move_text(one: &v1::PlannedMove) -> String {
     let change = match (&one.from[..], &one.to[..]) {
-        (from, []) => format!("leaves {}", from.join(", ")),
-        ([], to) => format!("adds {}", to.join(", ")),
+        (from, []) => format!("remove {}", from.join(", ")),
+        ([], to) => format!("add {}", to.join(", ")),
         (from, to) => format!("{} → {}", from.join(", "), to.join(", ")),
     };
     match one.to.is_empty() {
@@ -194,7 +191,7 @@ fn move_text(one: &v1::PlannedMove) -> String {
 /// `41 moves, 38.0 GiB, about 40 min`.
 fn summary(plan: &v1::MovePlan) -> String {
     if plan.moves_count == 0 {
-        return "nothing has to move".to_owned();
+        return "nothing to move".to_owned();
     }
     let moves = if plan.moves_count == 1 { "move" } else { "moves" };
     let rest = if plan.is_complete { "" } else { ", and more after these" };
@@ -210,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_shown_with_its_node() {
+    fn replica_copy_shows_node_and_progress() {
         let copy =
             |received_bytes, bytes| v1::ReplicaCopy { node: "3".to_owned(), received_bytes, bytes };
         let shard = |copies| v1::OperatedShard {
@@ -227,28 +224,28 @@ mod tests {
         assert_eq!(added_text(&shard(vec![copy(u64::MAX, 1024)])), "3 (100 % of 1.0 KiB), 4");
 
         let shards = [half, shard(vec![copy(99, 100)])];
-        let texts = ["shard 5 goes to 3, 50 %", "shard 5 goes to 3, 90 %"];
+        let texts = ["moving shard 5 to 3, 50 %", "moving shard 5 to 3, 90 %"];
         assert_eq!(moving_texts(&shards, &["1", "0"]), texts);
         assert!(moving_texts(&shards, &["3"]).is_empty());
     }
 
     #[test]
-    fn moves_are_shown_as_operators_think_of_them() {
+    fn move_text_shows_source_and_target() {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let one = |from: &[&str], to: &[&str], bytes| {
             move_text(&v1::PlannedMove { shard: 7, from: names(from), to: names(to), bytes })
         };
         assert_eq!(one(&["3"], &["5"], 5 << 28), "shard 7: 3 → 5, 1.2 GiB");
-        assert_eq!(one(&[], &["4", "5"], 900), "shard 7: adds 4, 5, 900 B");
-        assert_eq!(one(&["3", "4"], &[], 0), "shard 7: leaves 3, 4");
+        assert_eq!(one(&[], &["4", "5"], 900), "shard 7: add 4, 5, 900 B");
+        assert_eq!(one(&["3", "4"], &[], 0), "shard 7: remove 3, 4");
     }
 
     #[test]
-    fn the_sum_says_how_long_it_takes() {
+    fn summary_estimates_duration() {
         let sum = |moves_count, bytes, seconds, is_complete| {
             summary(&v1::MovePlan { moves: Vec::new(), moves_count, bytes, seconds, is_complete })
         };
-        assert_eq!(sum(0, 0, 0, true), "nothing has to move");
+        assert_eq!(sum(0, 0, 0, true), "nothing to move");
         assert_eq!(sum(41, 38 << 30, 2_432, true), "41 moves, 38.0 GiB, about 41 min at 16 MiB/s");
         let begun = "1 move, 5.0 KiB, less than a minute at 16 MiB/s, and more after these";
         assert_eq!(sum(1, 5_120, 0, false), begun);

@@ -1,4 +1,4 @@
-//! `shard`: the shards of the cluster, and making more of them.
+//! `shard`: lists and adds shards, and declares the split and remove commands.
 
 use clap::Args;
 use ledger_client::Client;
@@ -20,10 +20,10 @@ commands! {
         /// Create data shards. New vaults are spread over the emptier half of all shards.
         ["ledger-cli shard add 4"]
         Add(AddOptions) => add,
-        /// Make shards on the same nodes, and give each an equal share of the writes.
+        /// Split a shard into several shards on the same nodes, with equal shares of the write load.
         ["ledger-cli shard split 3 --into 4"]
         Split(shard_moves::SplitOptions) => shard_moves::split,
-        /// Give all vaults to another shard, and remove the shard.
+        /// Move all vaults to another shard, then remove the shard.
         ["ledger-cli shard remove 3 --into 1"]
         Remove(shard_moves::RemoveOptions) => shard_moves::remove,
     }
@@ -31,7 +31,7 @@ commands! {
 
 #[derive(Args, Debug)]
 pub(crate) struct ListOptions {
-    /// Only shards that take many writes, and more than half of those of their leader.
+    /// Show only hot shards: those with a high write rate that is more than half of their leader node's total.
     #[arg(long)]
     hot: bool,
 }
@@ -42,7 +42,7 @@ async fn list(options: &ListOptions, global: &GlobalOptions) -> Result<(), Failu
         Answered::Leader(shards) => shards,
         Answered::Others(error, _) if options.hot => {
             let problem = "only the leader of `_system` knows which shards are hot";
-            return Err(Failure::failed(format!("{problem}, and it does not answer: {error}")));
+            return Err(Failure::failed(format!("{problem}, and it did not respond: {error}")));
         }
         Answered::Others(error, answers) => return leaderless::shards(global, &error, &answers),
     };
@@ -53,7 +53,7 @@ async fn list(options: &ListOptions, global: &GlobalOptions) -> Result<(), Failu
 
 #[derive(Args, Debug)]
 pub(crate) struct AddOptions {
-    /// How many.
+    /// Number of shards to create.
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1024))]
     count: u32,
 }

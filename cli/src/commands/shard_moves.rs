@@ -1,6 +1,6 @@
-//! `vault move`, `shard split` and `shard remove`: vaults that get another shard.
+//! `vault move`, `shard split` and `shard remove`: commands that move vaults between shards.
 //!
-//! Owns the order in which the vaults of a shard move. Every state in between is one in which the cluster can stay.
+//! Vaults move in batches. Every intermediate state is valid, so a command can be interrupted at any point.
 
 use std::iter;
 use std::time::Duration;
@@ -17,32 +17,32 @@ use crate::names::{self, VaultName};
 use crate::output::Format;
 use crate::{output, session, stdio};
 
-/// Vaults that move together.
+/// Number of vaults per batch.
 const VAULTS_AT_ONCE: usize = 64;
-/// Attempts for each of them: a busy shard may pass the next one.
+/// Attempts per batch. A move that a busy shard rejects may succeed on retry.
 const ATTEMPTS_MAX: usize = 5;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 struct PauseOptions {
-    /// The longest expected pause at which to begin, in milliseconds [default: 100].
+    /// Start a move only if the expected write pause is at most this many milliseconds [default: 100].
     #[arg(long, value_name = "MS")]
     pause_max: Option<u32>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct MoveOptions {
-    /// The vault, as namespace/vault, the namespace by number or name. Several move together.
+    /// Vaults to move together, as namespace/vault. The namespace is an ID or a name.
     #[arg(required = true, value_name = "NS/VAULT", value_parser = names::vault)]
     vaults: Vec<VaultName>,
-    /// The shard that gets them. If it is on other nodes, they are copied in the background. The shard that they are on
-    /// ends that.
+    /// Target shard. If it is on other nodes, the vaults are copied in the background; specify their current shard to
+    /// cancel that move.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     shard: u32,
-    /// Only say whether it is possible, in which steps, and how long writes would wait.
+    /// Show whether the move is possible, its steps and the expected write pause, without moving anything.
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
-    /// Wait until vaults that go to other nodes are there.
+    /// Wait until a move to other nodes completes.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -66,9 +66,9 @@ pub(crate) async fn move_vaults(
             format!("would move to {wanted}, with two pauses of about {duration_ms} ms:")
         }
         Some(obstacle) if !steps.is_empty() => {
-            format!("on the way to {wanted}, waits: {obstacle}; left to do:")
+            format!("moving to {wanted}, waits: {obstacle}; remaining steps:")
         }
-        None if !steps.is_empty() => format!("on the way to {wanted}; left to do:"),
+        None if !steps.is_empty() => format!("moving to {wanted}; remaining steps:"),
         Some(obstacle) => format!("stays on {shard}: {obstacle}"),
         None if options.dry_run => {
             format!("would move to {wanted}, with a pause of {duration_ms} ms")
@@ -85,12 +85,12 @@ pub(crate) async fn move_vaults(
     });
     output::lines(global.format(), &lines, &json);
     match obstacle {
-        Some(_) if steps.is_empty() => Err(Failure::failed("the vaults did not move")),
+        Some(_) if steps.is_empty() => Err(Failure::failed("failed to move the vaults")),
         _ => Ok(()),
     }
 }
 
-/// Repeats a request until nothing is left to do in the background, and prints the next step whenever it changes.
+/// Repeats the request until the background move completes, and prints the next step whenever it changes.
 async fn follow(
     client: &Client,
     (vaults, target): (&[VaultRef], ShardId),
@@ -110,7 +110,7 @@ async fn follow(
         tokio::time::sleep(POLL_INTERVAL).await;
         match client.move_vaults(vaults, target, (false, pause_max)).await {
             Ok(next) => (moved, failures) = (next, 0),
-            // The leader of `_system` may be lost on the way.
+            // The leader of `_system` may fail during the move.
             Err(_) if failures < FAILURES_MAX => failures += 1,
             Err(error) => return Err(error.into()),
         }
@@ -120,13 +120,13 @@ async fn follow(
 
 #[derive(Args, Debug)]
 pub(crate) struct SplitOptions {
-    /// The shard.
+    /// Shard to split.
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     shard: u32,
-    /// How many shards its vaults are in afterwards.
+    /// Number of shards after the split.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(2..=64))]
     into: u32,
-    /// Only show how many vaults would move.
+    /// Show how many vaults would move, without moving them.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -138,7 +138,7 @@ pub(super) async fn split(options: &SplitOptions, global: &GlobalOptions) -> Res
     let source = ShardId(options.shard.into());
     let mut vaults = client.shard_vaults(source).await?;
     let (mut total, busiest) = client.shard_writes(source).await?;
-    // First one part of all, then one of what is left.
+    // Each round moves `1 / parts` of the remaining load to a new shard.
     for parts in (2..=options.into).rev() {
         let share = choose_share(&vaults, ShardWrites { total, busiest: &busiest }, parts);
         let mut going = share.iter().peekable();
@@ -163,10 +163,10 @@ fn show(global: &GlobalOptions, shard: Option<ShardId>, vaults: usize) {
 
 #[derive(Args, Debug)]
 pub(crate) struct RemoveOptions {
-    /// The shard.
+    /// Shard to remove.
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     shard: u32,
-    /// The shard that gets its vaults. Not needed for a shard without vaults.
+    /// Shard that receives the vaults. Not required if the shard is empty.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     into: Option<u32>,
     #[command(flatten)]
@@ -178,7 +178,7 @@ pub(super) async fn remove(options: &RemoveOptions, global: &GlobalOptions) -> R
     let shard = ShardId(options.shard.into());
     let vaults = client.shard_vaults(shard).await?;
     if !vaults.is_empty() {
-        let text = format!("shard {shard} has {} vaults: give --into", vaults.len());
+        let text = format!("shard {shard} has {} vaults: specify --into", vaults.len());
         let into = options.into.ok_or_else(|| Failure::usage(text))?;
         move_all(&client, (&vaults, ShardId(into.into())), &options.pause, global).await?;
     }
@@ -186,12 +186,12 @@ pub(super) async fn remove(options: &RemoveOptions, global: &GlobalOptions) -> R
         return Err(Failure::failed(obstacle));
     }
     let json = json!({ "shard": shard.0, "moved_vaults": vaults.len() });
-    let text = format!("shard {shard} is removed; {} vaults moved", vaults.len());
+    let text = format!("removed shard {shard}; {} vaults moved", vaults.len());
     output::line(global.format(), &[text], &json);
     Ok(())
 }
 
-/// Moves vaults in groups. What has moved stays there if a later group cannot.
+/// Moves vaults in batches. Completed batches are not rolled back if a later one fails.
 async fn move_all(
     client: &Client,
     (vaults, target): (&[VaultRef], ShardId),

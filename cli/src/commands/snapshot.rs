@@ -1,7 +1,7 @@
-//! `snapshot`: backups of a cluster in one file, and their way back.
+//! `snapshot`: creates, verifies and restores single-file backups of a cluster.
 //!
-//! Owns what the commands have in common: how a snapshot is checked and shown. Must never change a cluster before the
-//! whole file was found to be sound.
+//! This module has the verification and output code that the subcommands share. A restore never modifies a cluster
+//! before the whole file has been verified.
 
 mod beside;
 mod create;
@@ -30,23 +30,23 @@ use crate::files::{Input, Replay};
 use crate::progress_display::ProgressDisplay;
 use crate::{output, session, verified};
 
-/// Shortest time limit of a call without `--deadline`: a node that applies many blocks at once may need a while.
+/// Minimum request timeout unless `--deadline` is given, because a node may be slow to apply many blocks at once.
 const CALL_TIME_MIN: Duration = Duration::from_secs(60);
 
 commands! {
     SnapshotCommand {
-        /// Write the cluster's data, with its whole history and the proofs of it, to a file.
+        /// Back up the cluster's data to a file, including its full history and proofs.
         [
             "ledger-cli snapshot create backup.tar.gz",
             "ledger-cli snapshot create backup.tar.gz -n acme",
         ]
         Create(create::CreateOptions) => create::run,
-        /// Check a snapshot, offline: that it is complete, and that a majority of the cluster signed all of it.
+        /// Verify offline that a snapshot is complete and signed by a quorum of the cluster.
         ///
-        /// Exit codes: 0 sound, 1 it cannot be read, 2 damaged, forged, or from another cluster than --trust names.
+        /// Exit codes: 0 valid, 1 unreadable, 2 corrupt, forged, or not from the cluster in --trust.
         ["ledger-cli snapshot verify backup.tar.gz --trust cluster.trust"]
         Verify(VerifyOptions) => verify,
-        /// Bring a snapshot into a new cluster, beside other data under a new name, or in place of what changed since.
+        /// Restore a snapshot into a new cluster, as a new namespace (--as), or by reverting later writes (--in-place).
         [
             "ledger-cli snapshot restore backup.tar.gz",
             "ledger-cli snapshot restore backup.tar.gz -n acme --as acme-restored",
@@ -58,7 +58,7 @@ commands! {
 
 #[derive(Args, Debug)]
 pub(crate) struct VerifyOptions {
-    /// The snapshot.
+    /// Snapshot file.
     file: PathBuf,
 }
 
@@ -69,13 +69,13 @@ async fn verify(options: &VerifyOptions, global: &GlobalOptions) -> Result<(), F
     let blocks: u64 = manifest.vaults.iter().map(|vault| vault.blocks).sum();
     let is_trusted = global.trust.is_some();
     let source =
-        if is_trusted { "" } else { ", taken from the snapshot: --trust checks whose it is" };
+        if is_trusted { "" } else { ", taken from the snapshot: use --trust to verify its origin" };
     let (voters, sequence) = (bundle.voters.len(), bundle.sequence);
     let signed_by = format!("{voters} voters, trust bundle {sequence}{source}");
     let mut facts = vec![
         ("cluster", manifest.cluster.clone()),
         ("domain", manifest.domain.clone()),
-        ("made at", format!("{} (not signed)", rfc3339(manifest.created_at))),
+        ("created at", format!("{} (not signed)", rfc3339(manifest.created_at))),
         ("namespaces", namespaces(manifest).len().to_string()),
         ("vaults", data_vaults(manifest).count().to_string()),
         ("blocks", blocks.to_string()),
@@ -95,7 +95,7 @@ async fn verify(options: &VerifyOptions, global: &GlobalOptions) -> Result<(), F
     Ok(())
 }
 
-/// Reads the whole file. Errors: it is not sound, or not from the cluster that `--trust` names.
+/// Reads and verifies the whole file. Fails if it is invalid, or not from the cluster in `--trust`.
 fn checked(file: &Path, input: impl Read, global: &GlobalOptions) -> Result<Snapshot, Failure> {
     let (display, mut blocks) = (ProgressDisplay::without_end("checking the snapshot"), 0);
     let mut count = |part: Part| -> Result<(), Fault> {
@@ -126,14 +126,14 @@ fn namespaces(manifest: &Manifest) -> BTreeMap<u64, &str> {
     places.map(|place| (place.namespace, place.name.as_str())).collect()
 }
 
-/// A client for snapshots, with a directory of its own for checkpoints if the user has pinned nothing.
+/// A client for snapshot commands. If no trust is pinned, it keeps checkpoints in a temporary directory.
 struct Connection {
     client: Client,
     _state: Option<TempDir>,
 }
 
-/// Connects. Operators need no trust file here: a snapshot carries its trust bundle, and whoever checks it compares that
-/// with one from elsewhere. `folder` is a place for temporary files.
+/// Connects to the cluster. No trust file is required: a snapshot includes its trust bundle, which a verifier later
+/// compares with an independently obtained one. Temporary files go in `folder`.
 async fn connect(global: &GlobalOptions, folder: &Path) -> Result<Connection, Failure> {
     let mut config = session::config(global);
     config.deadline = call_deadline(global);
@@ -154,14 +154,14 @@ fn call_deadline(global: &GlobalOptions) -> Duration {
     if global.is_deadline_given { global.deadline } else { global.deadline.max(CALL_TIME_MIN) }
 }
 
-/// Connects within `--deadline`: the longer time of later calls is for nodes that are busy, not for none that answers.
+/// Connects within `--deadline`. The longer timeout of later requests is meant for busy nodes, not unreachable ones.
 async fn reach(config: ClientConfig, global: &GlobalOptions) -> Result<Client, Failure> {
     let client = Client::unconnected(config)?;
     client.with_deadline(global.deadline).status().await?;
     Ok(client)
 }
 
-/// Reads a sound snapshot once more, on a thread of its own, and hands out its parts.
+/// Rereads a verified snapshot on a separate thread, and streams its parts.
 fn parts(file: &Path, input: &Replay) -> tokio::sync::mpsc::Receiver<Result<Part, Failure>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     let (file, pass) = (file.to_owned(), input.pass());
@@ -169,7 +169,7 @@ fn parts(file: &Path, input: &Replay) -> tokio::sync::mpsc::Receiver<Result<Part
         let mut take = |part| sender.blocking_send(Ok(part)).map_err(|_| Fault::Stopped);
         match archive::read(pass, None, &mut take) {
             Ok(_) | Err(Fault::Stopped) => {}
-            // Whoever waits for parts has gone if this fails.
+            // A send error means that the receiver was dropped.
             Err(fault) => drop(sender.blocking_send(Err(failure(&file, fault)))),
         }
     });

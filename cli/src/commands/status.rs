@@ -1,4 +1,4 @@
-//! `status`: asks every known node. A node that does not answer has a row too.
+//! `status`: shows the detailed status of every known node, including unreachable ones.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +16,17 @@ const NODE_COLUMNS: &[&str] =
     &["node", "name", "address", "state", "leads", "groups", "version", "level", "uptime"];
 const SHARD_COLUMNS: &[&str] = &[
     "group", "node", "role", "term", "leader", "commit", "applied", "first", "last", "log",
-    "oldest", "voters", "vaults", "now",
+    "oldest", "voters", "vaults", "activity",
 ];
 const MEMBER_COLUMNS: &[&str] =
-    &["group", "leader", "member", "node", "matched", "lag", "heard", "snapshot"];
+    &["group", "leader", "member", "node", "matched", "lag", "active", "snapshot"];
 
 /// Points to the recovery procedure.
 const WHAT_TO_DO: &str = "see \"Every replica is damaged\" in docs/operations/vault-repair.md";
 
 #[derive(Args, Debug)]
 pub(crate) struct StatusOptions {
-    /// Also show every shard of every node, and what leaders know about their followers.
+    /// Also show every shard replica, and each leader's view of its followers.
     #[arg(long)]
     groups: bool,
 }
@@ -49,14 +49,14 @@ pub(crate) async fn run(options: &StatusOptions, global: &GlobalOptions) -> Resu
     }
     if global.format() == output::Format::Table {
         for shard in damaged {
-            let trouble = "every replica is damaged, and none can be rebuilt from another";
+            let trouble = "every replica is corrupt, so none can be rebuilt from another";
             stdio::line(&[format!("shard {shard}: {trouble}; {WHAT_TO_DO}")]);
         }
     }
     Ok(())
 }
 
-/// Shards whose replicas are all damaged. A replica on a node that does not answer may be intact.
+/// Returns the shards whose replicas are all corrupt. A replica on an unresponsive node may be intact.
 fn damaged_shards(answers: &[NodeAnswer]) -> Vec<u64> {
     if answers.iter().any(|answer| answer.status.is_err()) {
         return Vec::new();
@@ -144,7 +144,7 @@ pub(super) fn answer_json(NodeAnswer { address, status: answer }: &NodeAnswer) -
     })
 }
 
-/// The name of a node; its number, as in `#4`, if it does not answer. `-` for no node.
+/// Returns the name of a node, or its ID (as in `#4`) if it did not respond, or `-` for no node.
 fn node_name(answers: &[NodeAnswer], id: u64) -> String {
     if id == 0 {
         return "-".to_owned();
@@ -183,14 +183,14 @@ fn shard_rows(
     status.system.iter().chain(&status.groups).map(row).collect()
 }
 
-/// What a replica is currently doing, in a few words; `-` for nothing special.
+/// Describes the current activity of a replica, or returns `-`.
 fn now_text(shard: &v1::GroupStatus) -> String {
     let mut words = Vec::new();
     if shard.is_asleep {
         words.push("hibernated".to_owned());
     }
     if !shard.damage.is_empty() {
-        words.push(format!("damaged: {}", shard.damage));
+        words.push(format!("corrupt: {}", shard.damage));
     }
     match shard.snapshot_phase() {
         v1::SnapshotPhase::Fetching => words.push("fetching a snapshot".to_owned()),
@@ -207,7 +207,7 @@ fn now_text(shard: &v1::GroupStatus) -> String {
     if words.is_empty() { "-".to_owned() } else { words.join(", ") }
 }
 
-/// Every member as its leader sees it, for the shards that the answering node leads.
+/// Returns the leader's view of each member, for the shards that the responding node leads.
 fn member_rows(
     answers: &[NodeAnswer],
     NodeAnswer { address, status: answer }: &NodeAnswer,
@@ -227,7 +227,7 @@ fn member_rows(
                 node_name(answers, member.node_id),
                 member.matched_index.to_string(),
                 member.lag_entries.to_string(),
-                if member.is_active { "lately" } else { "no" }.to_owned(),
+                if member.is_active { "yes" } else { "no" }.to_owned(),
                 snapshot,
             ];
             (shard.group, cells)
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_reported_in_the_unit_that_fits() {
+    fn bytes_text_picks_fitting_unit() {
         let reported = [0, 1023, 1024, 1536, 64 << 20, 3 << 30, 5 << 40, 5 << 50].map(bytes_text);
         let expected =
             ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "64.0 MiB", "3.0 GiB", "5.0 TiB", "5120.0 TiB"];
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_knows_a_newer_level_says_so() {
+    fn level_text_shows_newer_supported_level() {
         let node = |feature_level, known_feature_level| {
             level_text(&v1::NodeSummary {
                 feature_level,
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_under_way_is_reported_in_words() {
+    fn now_text_describes_changes_in_progress() {
         let mut shard = v1::GroupStatus::default();
         assert_eq!(now_text(&shard), "-");
         shard.is_asleep = true;
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_is_damaged_on_all_nodes_only_if_all_say_so() {
+    fn damaged_shards_require_all_nodes_to_agree() {
         let told = |damaged: &[u64]| {
             let group = |group| {
                 let damage = if damaged.contains(&group) { "block 7" } else { "" };
@@ -361,11 +361,11 @@ mod tests {
         assert_eq!(damaged_shards(&answers), [2]);
         let silence = Err(ClientError::Malformed("silence"));
         answers.push(NodeAnswer { address: "b:1".to_owned(), status: silence });
-        assert_eq!(damaged_shards(&answers), [0; 0], "who does not answer may have a whole one");
+        assert_eq!(damaged_shards(&answers), [0; 0], "an unresponsive node may have an intact replica");
     }
 
     #[test]
-    fn only_a_leader_reports_members() {
+    fn member_rows_come_only_from_leaders() {
         let member = v1::MemberStatus {
             node_id: 4,
             incarnation: 1001,
@@ -378,7 +378,7 @@ mod tests {
         let other = v1::GroupStatus { group: 8, ..Default::default() };
         let status = v1::GetStatusResponse { groups: vec![led, other], ..Default::default() };
         let rows = member_rows(&[], &answer(status));
-        let cells = ["7", "a:1", "1001", "#4", "90", "10", "lately", "up to 80"];
+        let cells = ["7", "a:1", "1001", "#4", "90", "10", "yes", "up to 80"];
         assert_eq!(rows, [(7, cells.map(str::to_owned).to_vec())]);
         assert_eq!(MEMBER_COLUMNS.len(), cells.len());
         let groups = vec![v1::GroupStatus::default()];

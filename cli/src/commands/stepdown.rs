@@ -1,4 +1,4 @@
-//! `stepdown`: makes a node transfer its leadership to other nodes.
+//! `stepdown`: transfers leadership away from a node.
 
 use std::time::Instant;
 
@@ -13,21 +13,21 @@ use crate::{output, program_name, stdio, survey};
 
 #[derive(Args, Debug)]
 pub(crate) struct StepDownOptions {
-    /// Name of the node, as cluster-status shows it.
+    /// Node name, as shown by cluster-status.
     #[arg(long, value_name = "NAME")]
     node: String,
-    /// Only this shard [default: all that the node leads].
+    /// Transfer only this shard [default: all shards that the node leads].
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u64>,
 }
 
-/// Transfers the leadership, and prints how many shards moved. Fails if some did not.
+/// Transfers leadership and prints how many shards moved. Fails if any transfer failed.
 pub(crate) async fn run(options: &StepDownOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let (client, answers) = survey::ask_all(global).await?;
     let health = ClusterHealth::of(&answers);
     let node = named(&health, &options.node)?;
     if node.summary.is_none() {
-        let advice = "does not answer; if it led shards, other nodes take them over by themselves";
+        let advice = "did not respond; any shards that it led elect new leaders automatically";
         stdio::complain(format_args!("{}: node {} {advice}", program_name(), node.name));
         if global.format() == Format::Json {
             output::document(&json!({ "node": node.name, "is_answering": false, "moved": 0 }));
@@ -42,22 +42,22 @@ pub(crate) async fn run(options: &StepDownOptions, global: &GlobalOptions) -> Re
         "node": node.name, "moved": done.moved, "left": done.left, "seconds": seconds,
     });
     let said = match all {
-        0 => format!("node {} leads none of them, nothing to move", node.name),
+        0 => format!("node {} leads none of the selected shards, nothing to move", node.name),
         _ => format!("moved {} of {} in {seconds:.1} s", done.moved, counted(all, "leader")),
     };
     output::lines(global.format(), &[vec![said]], &json);
     if done.left == 0 {
         return Ok(());
     }
-    let advice = "no other voter could take over the rest; cluster-status says why";
+    let advice = "no other voter could take over the remaining shards; see cluster-status for details";
     stdio::complain(format_args!("{}: {advice}", program_name()));
     Err(Failure::reported(Severity::Degraded as u8))
 }
 
-/// The node with this name. Errors: there is none; the message lists them.
+/// Returns the node with this name, or an error that lists the known nodes.
 pub(super) fn named<'a>(health: &'a ClusterHealth, name: &str) -> Result<&'a NodeHealth, Failure> {
     health.node(name).ok_or_else(|| {
         let known: Vec<&str> = health.nodes.iter().map(|node| node.name.as_str()).collect();
-        Failure::usage(format!("there is no node {name}; the nodes are {}", known.join(", ")))
+        Failure::usage(format!("there is no node {name}; known nodes: {}", known.join(", ")))
     })
 }

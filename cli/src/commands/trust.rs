@@ -1,4 +1,4 @@
-//! `trust`: trust bundles, the keys whose signatures count.
+//! `trust`: exports and shows trust bundles, which list the public keys that signatures are verified against.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ commands! {
 
 #[derive(Args, Debug)]
 pub(crate) struct TrustExportOptions {
-    /// The file.
+    /// Output file.
     file: PathBuf,
     #[command(flatten)]
     overwrite: OverwriteOption,
@@ -33,7 +33,7 @@ pub(crate) struct TrustExportOptions {
 
 #[derive(Args, Debug)]
 pub(crate) struct TrustShowOptions {
-    /// The file.
+    /// Trust bundle file.
     file: PathBuf,
 }
 
@@ -49,7 +49,7 @@ async fn export(options: &TrustExportOptions, global: &GlobalOptions) -> Result<
             format!("{} is up to date", path.display())
         }
         Err(error) => {
-            let advice = "with other content; --overwrite replaces it";
+            let advice = "with different content; use --overwrite to replace it";
             return Err(Failure::failed(format!("{}: {error} {advice}", path.display())));
         }
     };
@@ -63,16 +63,16 @@ async fn show_file(options: &TrustShowOptions, global: &GlobalOptions) -> Result
     Ok(())
 }
 
-/// The bundle given by the arguments, or the pinned one. Works offline.
+/// Returns the bundle from `--trust`, or the pinned bundle. Works offline.
 pub(crate) fn bundle_from_files(global: &GlobalOptions) -> Result<TrustBundle, Failure> {
     let config = session::config(global);
     let path = match (config.trust, config.state_dir) {
         (TrustSource::Bundle(bundle), _) => return Ok(bundle),
         (_, Some(directory)) => directory.join(ledger_client::PINNED_BUNDLE_FILE),
-        (_, None) => return Err(Failure::failed("give a trust file with --trust")),
+        (_, None) => return Err(Failure::failed("specify a trust file with --trust")),
     };
     let bundle = read_bundle(&path)?;
-    let missing = format!("{}: no such file; give a trust file with --trust", path.display());
+    let missing = format!("{}: no such file; specify a trust file with --trust", path.display());
     bundle.ok_or_else(|| Failure::failed(missing))
 }
 

@@ -1,4 +1,4 @@
-//! `vault`: vaults in the cluster metadata, and snapshots of them on a node's disk.
+//! `vault`: manages vaults in the cluster metadata, and writes vault snapshots to a node's disk.
 
 use std::num::NonZeroU64;
 
@@ -25,16 +25,16 @@ commands! {
         /// List all vaults, or those of a namespace.
         ["ledger-cli vault list -n acme"]
         List(ListOptions) => list,
-        /// Have every node check that its data of a vault is consistent.
+        /// Check the integrity of a vault's data on every node.
         ["ledger-cli vault check-integrity -n acme -v 1 --full --deadline 60s"]
         CheckIntegrity(CheckIntegrityOptions) => check_integrity::run,
-        /// Have a node write a vault's current content to a file on its disk, for `import`.
+        /// Write a vault's current content to a file on a node's disk, for use with `import`.
         ["ledger-cli vault snapshot -n acme -v 1 --deadline 60s"]
         Snapshot(SnapshotOptions) => snapshot,
-        /// Give vaults to another shard while they are in use.
+        /// Move vaults to another shard while they stay online.
         ["ledger-cli vault move 1/4 --shard 3 --dry-run"]
         Move(MoveOptions) => move_vaults,
-        /// Delete a vault. Its number is never reused.
+        /// Delete a vault. Its ID is never reused.
         ["ledger-cli vault delete -n acme -v 1"]
         Delete(DeleteOptions) => delete,
         /// Show a vault.
@@ -45,13 +45,13 @@ commands! {
 
 #[derive(Args, Debug)]
 pub(crate) struct CreateOptions {
-    /// The namespace, by number or name.
+    /// Namespace ID or name.
     #[arg(long, short = 'n', env = "LEDGER_NAMESPACE")]
     namespace: String,
-    /// Number of vaults.
+    /// Number of vaults to create.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     count: u32,
-    /// Number of newest blocks to keep readable [default: all]. It cannot be changed later.
+    /// Number of most recent blocks to keep readable [default: all]. It cannot be changed later.
     #[arg(long, value_name = "BLOCKS")]
     retain: Option<NonZeroU64>,
 }
@@ -73,10 +73,10 @@ async fn create(options: &CreateOptions, global: &GlobalOptions) -> Result<(), F
 
 #[derive(Args, Debug)]
 pub(crate) struct ListOptions {
-    /// The namespace, by number or name.
+    /// Namespace ID or name.
     #[arg(long, short = 'n', env = "LEDGER_NAMESPACE")]
     namespace: Option<String>,
-    /// Include deleted ones.
+    /// Include deleted vaults.
     #[arg(long)]
     deleted: bool,
 }
@@ -99,12 +99,12 @@ async fn list(options: &ListOptions, global: &GlobalOptions) -> Result<(), Failu
 pub(crate) struct SnapshotOptions {
     #[command(flatten)]
     vault: VaultChoice,
-    /// Name of the node that writes the file to its disk; it must hold the vault [default: any that does].
+    /// Node that writes the file. It must have a replica of the vault [default: any such node].
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
 }
 
-/// Has a node write a vault to a file, and prints its path.
+/// Requests a vault snapshot from a node, and prints its path.
 async fn snapshot(options: &SnapshotOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let (client, vault) = session::open(global, &options.vault).await?;
     let made = match &options.node {
@@ -135,10 +135,10 @@ async fn snapshot(options: &SnapshotOptions, global: &GlobalOptions) -> Result<(
 
 #[derive(Args, Debug)]
 pub(crate) struct DeleteOptions {
-    /// The namespace, by number or name.
+    /// Namespace ID or name.
     #[arg(long, short = 'n', env = "LEDGER_NAMESPACE")]
     namespace: String,
-    /// The vault. It must be given here: the environment variable is ignored.
+    /// Vault ID. It must be given on the command line; the environment variable is ignored.
     #[arg(long, short = 'v')]
     vault: u64,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `vault-status`: whether the replicas of a vault agree, and which of them serve it.
+//! `vault-status`: shows whether the replicas of a vault agree, and which of them serve it.
 
 use std::time::Duration;
 
@@ -18,21 +18,21 @@ use crate::{names, output, session, stdio, survey};
 
 const COLUMNS: &[&str] = &["node", "state", "block", "state root"];
 
-/// Time limit for the answer of a node that has just described itself.
+/// Request timeout for a node that has just responded to a status request.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
-/// What a node says about its replica of the vault.
+/// State of a vault's replica, as reported by its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Replica {
-    /// It serves the vault.
+    /// The replica serves the vault.
     Serves { height: u64, root: String },
-    /// Its history differs from the signed one from this block on.
+    /// The replica has diverged from the signed history, starting at `block`.
     Diverged { block: u64, height: u64, root: String },
-    /// The node does not answer, or cannot read it.
+    /// The node did not respond, or cannot read the vault.
     Unknown(String),
 }
 
-/// Prints one sentence about the vault, and its replicas.
+/// Prints a one-line summary of the vault, and its replicas.
 pub(crate) async fn run(choice: &VaultChoice, global: &GlobalOptions) -> Result<(), Failure> {
     let (client, answers) = survey::ask_all(global).await?;
     let health = ClusterHealth::of(&answers);
@@ -43,7 +43,7 @@ pub(crate) async fn run(choice: &VaultChoice, global: &GlobalOptions) -> Result<
     let shard = health.shards.iter().find(|shard| Some(shard.number) == number);
     let Some(shard) = shard else {
         let error = said.into_iter().find_map(|(_, one)| one.err());
-        return Err(error.map_or_else(|| Failure::failed("no node knows the vault"), Failure::from));
+        return Err(error.map_or_else(|| Failure::failed("vault not found on any node"), Failure::from));
     };
     let replicas: Vec<(&str, Replica)> = shard
         .voters
@@ -71,7 +71,7 @@ pub(crate) async fn run(choice: &VaultChoice, global: &GlobalOptions) -> Result<
     exit_with(severity)
 }
 
-/// The vault, and the nodes that answer. Errors: there is no such namespace.
+/// Resolves the vault, and returns it with the responding nodes. Fails if the namespace does not exist.
 pub(super) async fn resolve<'a>(
     choice: &VaultChoice,
     client: &Client,
@@ -83,7 +83,7 @@ pub(super) async fn resolve<'a>(
     Ok((VaultRef { namespace, vault: VaultId(choice.vault) }, running))
 }
 
-/// Asks these nodes at once for their replicas of the vault, each named.
+/// Queries the nodes concurrently for the vault's health. Each response is paired with the node's name.
 async fn ask(
     client: &Client,
     nodes: &[&NodeHealth],
@@ -98,8 +98,8 @@ async fn ask(
     asking.join_all().await
 }
 
-/// Resolves the namespace with any node's copy of the metadata, so that an outage does not get into the way. All are
-/// asked at once.
+/// Resolves the namespace from any node's metadata cache, so that it works during an outage. All nodes are queried
+/// concurrently.
 async fn namespace(
     client: &Client,
     nodes: &[&NodeHealth],
@@ -110,7 +110,7 @@ async fn namespace(
         NamespaceChoice::Name(name) => (name, None),
         NamespaceChoice::Either(id) => (text, Some(id)),
     };
-    // A node that does not know the name asks the metadata's leader, which may be down.
+    // A node that does not know the name queries the metadata leader, which may be down.
     let client = client.with_deadline(session::NAME_LOOKUP_TIME);
     let mut asking = JoinSet::new();
     for node in nodes {
@@ -133,7 +133,7 @@ async fn namespace(
     match (number, last) {
         (Some(id), _) => Ok(id),
         (None, Some(error)) => Err(error.into()),
-        (None, None) => Err(Failure::failed("no node can be asked")),
+        (None, None) => Err(Failure::failed("no node is reachable")),
     }
 }
 
@@ -144,7 +144,7 @@ fn replica(answer: &Result<v1::HealthCheckResponse, ClientError>) -> Replica {
     };
     let number = |name: &str| details.get(name).and_then(|text| text.parse().ok());
     let (Some(height), Some(root)) = (number("height"), details.get("state_root").cloned()) else {
-        return Replica::Unknown("has no state of it yet".to_owned());
+        return Replica::Unknown("no local state yet".to_owned());
     };
     match number("diverged_at_block") {
         Some(block) => Replica::Diverged { block, height, root },
@@ -152,14 +152,14 @@ fn replica(answer: &Result<v1::HealthCheckResponse, ClientError>) -> Replica {
     }
 }
 
-/// Why the vault itself accepts no writes, if every replica that answered says so. A single one may lag behind.
+/// Returns why the vault itself rejects writes, if all responding replicas agree. A single replica may be lagging.
 fn closed_reason(said: &[(String, Result<v1::HealthCheckResponse, ClientError>)]) -> Option<&str> {
     let details = said.iter().filter_map(|(_, answer)| Some(&answer.as_ref().ok()?.details));
     let reasons = details.filter(|one| one.contains_key("height")).map(|one| one.get("closed"));
     reasons.reduce(Option::and)?.map(String::as_str)
 }
 
-/// One sentence about the vault, and how bad it is.
+/// Returns the vault's severity and a one-line summary.
 fn assess(
     shard: &ShardHealth,
     replicas: &[(&str, Replica)],
@@ -182,7 +182,7 @@ fn assess(
     let diverged: Vec<String> = diverged.collect();
     let outage = shard.problem.as_deref().filter(|_| shard.outage == Some(Outage::Shard));
     if let Some(reason) = outage.or(closed) {
-        return (Severity::NoWrites, format!("TAKES NO WRITES: {reason}; {agree}"));
+        return (Severity::NoWrites, format!("WRITES UNAVAILABLE: {reason}; {agree}"));
     }
     if !diverged.is_empty() {
         return (Severity::Degraded, format!("DIVERGED on {}; {agree}", joined(&diverged, "and")));
@@ -191,18 +191,18 @@ fn assess(
         let (one, other) = two;
         return (
             Severity::Degraded,
-            format!("DIFFERS between nodes {one} and {other} at one block"),
+            format!("DIFFERS between nodes {one} and {other} at the same block"),
         );
     }
-    // An outage of other vaults does not concern this one.
+    // An outage of other vaults does not affect this one.
     match (&unknown[..], shard.problem.as_ref().filter(|_| shard.outage.is_none())) {
         ([], None) => (Severity::Fine, format!("OK, {agree}")),
         ([], Some(problem)) => (Severity::Degraded, format!("DEGRADED: {problem}; {agree}")),
-        _ => (Severity::Degraded, format!("DEGRADED: not on {}; {agree}", joined(&unknown, "and"))),
+        _ => (Severity::Degraded, format!("DEGRADED: unavailable on {}; {agree}", joined(&unknown, "and"))),
     }
 }
 
-/// Two nodes with different states at the same block.
+/// Finds two nodes with different state roots at the same height.
 fn contradiction<'a>(replicas: &[(&'a str, Replica)]) -> Option<(&'a str, &'a str)> {
     let states = || {
         replicas.iter().filter_map(|(node, one)| match one {
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sentence_says_who_disagrees_and_who_serves() {
+    fn summary_names_diverged_and_serving_nodes() {
         let (a, b) = (("0", serves(9, "aa")), ("1", serves(8, "bb")));
         let diverged = Replica::Diverged { block: 7, height: 9, root: "cc".to_owned() };
         let lost = Replica::Unknown("unreachable 35 s".to_owned());
@@ -266,11 +266,11 @@ mod tests {
         assert_eq!(said(true, &third(&serves(9, "aa"))), (0, fine.to_owned()));
         let bad = "DIVERGED on node 2 since block 7; nodes 0 and 1 agree and serve";
         assert_eq!(said(true, &third(&diverged)), (10, bad.to_owned()));
-        let down = "DEGRADED: not on 2; nodes 0 and 1 agree and serve";
+        let down = "DEGRADED: unavailable on 2; nodes 0 and 1 agree and serve";
         assert_eq!(said(true, &third(&lost)), (10, down.to_owned()));
-        let differs = "DIFFERS between nodes 0 and 2 at one block";
+        let differs = "DIFFERS between nodes 0 and 2 at the same block";
         assert_eq!(said(true, &third(&serves(9, "ff"))), (10, differs.to_owned()));
-        let no_majority = "TAKES NO WRITES: start node 3 or 4; node 0 serves";
+        let no_majority = "WRITES UNAVAILABLE: start node 3 or 4; node 0 serves";
         assert_eq!(said(false, &[a.clone(), ("3", lost)]), (11, no_majority.to_owned()));
         assert_eq!(row(&a).len(), COLUMNS.len());
     }

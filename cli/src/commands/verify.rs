@@ -13,14 +13,14 @@ use crate::failure::Failure;
 use crate::verified::Context;
 use crate::{files, names};
 
-/// Largest accepted proof file, in bytes.
+/// Maximum size of a proof file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 #[derive(Args, Debug)]
 pub(crate) struct VerifyOptions {
     /// Proof file, written by `get`, `list` or `receipt` with --save-proof.
     file: PathBuf,
-    /// Also require a recent signature; by default the time of signing is shown, not checked.
+    /// Also require recent signatures. By default, the signing time is shown but not checked.
     #[arg(long)]
     fresh: bool,
 }

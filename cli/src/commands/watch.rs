@@ -1,4 +1,4 @@
-//! `watch`: one line per block, or per changed key.
+//! `watch`: streams one line per block, or per changed key.
 
 use clap::Args;
 use ledger_client::{ChangeNotice, ChangeOptions, Client};
@@ -16,13 +16,13 @@ use crate::{names, output, session};
 pub(crate) struct WatchOptions {
     #[command(flatten)]
     vault: VaultChoice,
-    /// First block to show [default: the next new one].
+    /// First block height to show [default: the next new block].
     #[arg(long, value_name = "HEIGHT")]
     from: Option<u64>,
     /// Stop after this many blocks, or changed keys with --changes.
     #[arg(long)]
     count: Option<u64>,
-    /// Show the changed keys instead of the blocks; with several filters, those that match any of them.
+    /// Show changed keys instead of blocks. With several filters, a key must match at least one.
     #[arg(long)]
     changes: bool,
     /// With --changes: only entities with this key prefix.

@@ -1,8 +1,8 @@
-//! `workload run`: measures a closed loop of clients.
+//! `workload run`: a closed-loop load generator.
 //!
-//! The load generator shares its machine with the servers that it measures, so it does little itself: requests are
-//! encoded once and only their keys change, calls go straight to each vault's leader, and only verified reads are
-//! verified.
+//! It often shares a machine with the servers under test, so it minimizes its own CPU use: requests are encoded once
+//! and only their keys change, requests go directly to each vault's leader, and proofs are checked only for verified
+//! reads.
 
 mod measure;
 mod prepare;
@@ -31,54 +31,54 @@ use crate::session;
 
 commands! {
     WorkloadCommand {
-        /// Run clients that each send the next request when the last one is answered.
+        /// Run a closed-loop load test: each client sends its next request when the previous one completes.
         ["ledger-cli workload run --op write --clients 64 --duration 30s"]
         Run(WorkloadOptions) => run,
     }
 }
 
-/// What a workload measures.
+/// The operation to benchmark.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Work {
-    /// Writes of one entity.
+    /// Single-entity writes.
     Write,
-    /// Writes of many entities, see --batch.
+    /// Batched entity writes; see --batch.
     Batch,
-    /// Writes of many relationships, see --batch.
+    /// Batched relationship writes; see --batch.
     Relationship,
-    /// Reads from any replica.
+    /// Eventually consistent reads from any replica.
     ReadEventual,
-    /// Reads that include every acknowledged write.
+    /// Linearizable reads.
     ReadLinearizable,
-    /// Verified reads.
+    /// Reads with proof verification.
     Verified,
 }
 
 #[derive(Args, Debug, Clone)]
 pub(crate) struct WorkloadOptions {
-    /// The operation.
+    /// Operation to benchmark.
     #[arg(long, value_enum, default_value = "write")]
     op: Work,
-    /// Clients; each has one request in progress.
+    /// Number of concurrent clients, each with one request in flight.
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Connections to each node, shared by the clients.
+    /// Number of connections per node, shared by the clients.
     #[arg(long, default_value_t = 2)]
     connections: usize,
-    /// How long to measure.
+    /// Duration of the measurement.
     #[arg(long, default_value = "10s", value_parser = names::duration)]
     duration: Duration,
-    /// Time to run before measuring.
+    /// Warm-up time before the measurement.
     #[arg(long, default_value = "1s", value_parser = names::duration)]
     warmup: Duration,
-    /// Vaults to use, namespace/vault, separated by commas; instead of --namespace.
+    /// Comma-separated vaults to use instead of --namespace, as namespace/vault.
     #[arg(long, value_delimiter = ',', value_parser = names::vault)]
     vaults: Vec<VaultName>,
-    /// Namespace to use, by number or name; created if the name is unknown.
+    /// Namespace ID or name. An unknown name is created.
     #[arg(long, short = 'n', env = "LEDGER_NAMESPACE", default_value = "workload")]
     namespace: String,
     /// Number of vaults to use in the namespace; missing ones are created. With more vaults than clients, each client
-    /// takes several in turn.
+    /// cycles through several.
     #[arg(long, default_value_t = 16)]
     vault_count: usize,
     /// Size of a value in bytes.
@@ -87,19 +87,19 @@ pub(crate) struct WorkloadOptions {
     /// Operations per transaction with --op batch and relationship.
     #[arg(long, default_value_t = 100)]
     batch: usize,
-    /// Number of different keys per vault; reads write them first.
+    /// Number of distinct keys per vault. Read workloads write them first.
     #[arg(long, default_value_t = 10_000)]
     keys: u64,
-    /// Most requests per second of all clients together [default: no limit].
+    /// Maximum total requests per second [default: no limit].
     #[arg(long)]
     rate: Option<u32>,
-    /// Threads of this process.
+    /// Number of worker threads.
     #[arg(long, default_value_t = 1)]
     pub(crate) threads: usize,
-    /// Send writes on one stream per node, shared by the clients, instead of as single requests.
+    /// Send writes over one shared stream per node instead of as unary requests.
     #[arg(long)]
     stream: bool,
-    /// Writes that each client has in flight on the stream.
+    /// Number of writes that each client keeps in flight on the stream.
     #[arg(long, default_value_t = 1, requires = "stream")]
     in_flight: usize,
 }
@@ -143,7 +143,7 @@ async fn run(options: &WorkloadOptions, global: &GlobalOptions) -> Result<(), Fa
     let progress = tokio::spawn(measure::show_progress(measurement.clone()));
     while let Some(ended) = tasks.join_next().await {
         ended
-            .map_err(|error| Failure::failed(format!("a client of the workload ended: {error}")))?;
+            .map_err(|error| Failure::failed(format!("a workload client failed: {error}")))?;
     }
     progress.abort();
     let report = measurement.report(options, &vaults, &client.addresses());
@@ -164,7 +164,7 @@ fn check(options: &WorkloadOptions) -> Result<(), Failure> {
         return Err(Failure::failed(format!("{name} must be at least 1")));
     }
     if options.stream && !matches!(options.op, Work::Write | Work::Batch | Work::Relationship) {
-        return Err(Failure::failed("--stream is for writes"));
+        return Err(Failure::failed("--stream requires a write operation"));
     }
     if options.rate == Some(0) {
         return Err(Failure::failed("--rate must be at least 1"));
@@ -175,7 +175,7 @@ fn check(options: &WorkloadOptions) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The vaults that a client uses, with their places in the list.
+/// Returns the vaults that a client uses, with their indexes in `vaults`.
 fn share(vaults: &[VaultRef], clients: usize, number: usize) -> Vec<(usize, VaultRef)> {
     let own = vaults.iter().copied().enumerate();
     own.skip(number % vaults.len()).step_by(clients).collect()
@@ -238,12 +238,12 @@ impl Worker {
         }
     }
 
-    /// This client's request, which goes to its vaults in turn.
+    /// Builds this client's request template, which is reused for all its vaults.
     fn template(&self, numbers: &mut Numbers) -> Template {
         Template::new(&self.options, self.client.client_id(), numbers)
     }
 
-    /// Paces this client's requests; late ones are not made up for.
+    /// Rate-limits this client's requests. Missed ticks do not cause a burst.
     fn pace(&self) -> Option<Interval> {
         let rate = self.options.rate?;
         let clients = u32::try_from(self.options.clients).unwrap_or(u32::MAX);
@@ -300,7 +300,7 @@ fn micros(time: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    /// How many clients use each of some vaults.
+    /// Returns the number of clients that use each vault.
     fn users(vaults: usize, clients: usize) -> Vec<usize> {
         let list: Vec<VaultRef> = (1..=vaults as u64).map(|id| VaultRef::new(1, id)).collect();
         let mut users = vec![0; vaults];
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn every_vault_is_used_and_many_clients_share_few() {
+    fn share_assigns_every_vault_to_a_client() {
         assert_eq!(users(2, 6), [3, 3]);
         assert_eq!(users(5, 5), [1; 5]);
         assert_eq!(users(7, 3), [1; 7]);

@@ -71,7 +71,7 @@ impl Read for Input {
     }
 }
 
-/// Reads a whole file argument. Errors: I/O, or it is longer than `bytes_max`.
+/// Reads a whole file argument. Fails on an I/O error, or if it is longer than `bytes_max`.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     Input::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)?;
@@ -94,7 +94,7 @@ fn spool(mut stream: File) -> io::Result<File> {
     })
 }
 
-/// Reads and measures the block after what was measured so far. Only the last block is short, and it may be empty.
+/// Reads and hashes the next block. Only the last block is short, and it may be empty.
 fn read_block(file: &File, measured: &mut MeasuredWriter<io::Sink>) -> io::Result<Vec<u8>> {
     let (mut block, mut len) = (vec![0; BLOCK_BYTES], 0);
     while len < BLOCK_BYTES {
@@ -161,7 +161,7 @@ mod tests {
 
     use super::*;
 
-    /// What a pass returns, and whether it reaches the end.
+    /// Returns the bytes of one pass, and whether it reached the end.
     fn pass(replay: &Replay) -> (Vec<u8>, bool) {
         let mut bytes = Vec::new();
         let is_complete = replay.pass().read_to_end(&mut bytes).is_ok();

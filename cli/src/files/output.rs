@@ -22,8 +22,8 @@ pub(crate) enum Output {
 }
 
 impl Output {
-    /// Opens a file argument. Errors: those of [`AtomicFile::create`]; it is a terminal, which would interpret control
-    /// characters in the data; it is a symbolic link to a regular file.
+    /// Opens a file argument. Fails like [`AtomicFile::create`], and also for a terminal, which would interpret control
+    /// characters in the data, and for a symbolic link to a regular file.
     pub(crate) fn create(path: &Path, if_exists: IfExists) -> io::Result<Output> {
         match open_stream(path)? {
             Some(stream) if stream.is_terminal() => {
@@ -31,7 +31,7 @@ impl Output {
             }
             Some(stream) => Ok(Output::Stream(stream)),
             None if path.is_symlink() => {
-                Err(io::Error::other("it is a symbolic link; give the path of its target"))
+                Err(io::Error::other("path is a symbolic link; specify its target instead"))
             }
             None => {
                 create_directories(parent(path))?;
@@ -40,7 +40,7 @@ impl Output {
         }
     }
 
-    /// Makes the output durable, and gives a file its name.
+    /// Syncs the output, and renames a file to its final name.
     pub(crate) fn commit(self) -> io::Result<()> {
         match self {
             Output::File(file) => file.commit(),

@@ -1,6 +1,5 @@
-//! Continuous writes to every vault while a node is killed, and how long each vault went without an acknowledgement.
-//!
-//! Owns the writers and the record of acknowledged writes. Must never count a write without an answer.
+//! Failover measurement: writes continuously to every vault while a node is killed, and records the longest gap between
+//! acknowledgements. Only acknowledged writes are counted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +13,9 @@ use tokio::task::JoinSet;
 use crate::failure::Failure;
 
 pub(super) const PULSE_PREFIX: &str = "pulse/";
-/// Pause of a writer between two writes.
+/// Interval between two writes of a writer.
 const PULSE_PAUSE: Duration = Duration::from_millis(5);
-/// Time limit for every vault to acknowledge the awaited writes.
+/// Timeout for every vault to acknowledge the expected writes.
 const PROGRESS_TIME_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -37,7 +36,7 @@ pub(super) struct Pulse {
     writers: JoinSet<Result<(VaultRef, VaultPulse), Failure>>,
 }
 
-/// The key of a writer's write with this number.
+/// Returns the key of a writer's `number`th write.
 pub(super) fn pulse_key(number: u64) -> String {
     format!("{PULSE_PREFIX}{number:08}")
 }
@@ -110,7 +109,7 @@ async fn write_pulses(
             condition: None,
         };
         let written = client.write(vault, vec![operation]).await;
-        written.map_err(|error| Failure::failed(format!("writing to vault {vault}: {error}")))?;
+        written.map_err(|error| Failure::failed(format!("failed to write to vault {vault}: {error}")))?;
         pulse.longest_gap = pulse.longest_gap.max(last.elapsed());
         last = Instant::now();
         pulse.acknowledged += 1;

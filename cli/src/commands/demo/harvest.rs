@@ -1,7 +1,6 @@
-//! Real input for the demonstration: who owns the files under a directory.
+//! Input data for the demo: ownership relationships derived from the files under a directory.
 //!
-//! Owns the directory walk and how a file becomes relationships. Must never follow a symbolic link, read a file's
-//! contents, or fail because of an unusable file: those are counted.
+//! The walk does not follow symbolic links or read file contents. Unusable files are counted and skipped.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -71,8 +70,8 @@ impl Harvest {
     }
 }
 
-/// Collects up to `files_max` files under `root`, directory by directory, in name order. Errors: `root` itself cannot
-/// be read.
+/// Collects up to `files_max` files under `root`, directory by directory, in name order. Fails if `root` cannot be
+/// read.
 pub(super) fn walk(root: &Path, files_max: usize) -> io::Result<Harvest> {
     let names = Names::of_system();
     let root = fs::canonicalize(root)?;
@@ -131,7 +130,7 @@ fn sorted_entries(directory: &PathBuf) -> io::Result<Vec<fs::DirEntry>> {
     Ok(entries)
 }
 
-/// Names of users and groups by number.
+/// User and group names by numeric ID.
 #[derive(Debug, Default)]
 struct Names {
     users: BTreeMap<u32, String>,
@@ -140,19 +139,19 @@ struct Names {
 
 impl Names {
     fn of_system() -> Names {
-        // Without the file, numbers are used instead of names.
+        // If the file is missing, numeric IDs are used instead of names.
         #[expect(clippy::disallowed_methods, reason = "system files, not arguments")]
         let read = |path: &str| parse_names(&fs::read_to_string(path).unwrap_or_default());
         Names { users: read("/etc/passwd"), groups: read("/etc/group") }
     }
 
-    /// The name of a number; the number itself if it has none.
+    /// Returns the name for an ID, or the ID itself if it has no name.
     fn name(names: &BTreeMap<u32, String>, number: u32) -> String {
         names.get(&number).cloned().unwrap_or_else(|| number.to_string())
     }
 }
 
-/// Reads `name:password:number:…` lines; the first name of a number counts.
+/// Parses `name:password:id:…` lines. The first name of an ID wins.
 fn parse_names(text: &str) -> BTreeMap<u32, String> {
     let mut names = BTreeMap::new();
     for line in text.lines() {
@@ -181,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_become_relationships_and_links_are_not_followed() {
+    fn walk_yields_relationships_without_following_links() {
         let folder = tempfile::tempdir().unwrap();
         let root = fs::canonicalize(folder.path()).unwrap();
         fs::create_dir(root.join("b")).unwrap();
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_beyond_a_key_are_counted() {
+    fn walk_counts_paths_too_long_for_a_key() {
         let folder = tempfile::tempdir().unwrap();
         let mut deep = fs::canonicalize(folder.path()).unwrap();
         for _ in 0..5 {
@@ -220,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_stays_in_one_vault_and_many_are_spread() {
+    fn vault_index_is_per_directory_and_well_spread() {
         let grants = |parent: &str, name: &str| FileGrants {
             resource: format!("file:{parent}/{name}"),
             owner: "user:root".to_owned(),
@@ -236,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn names_come_from_the_first_line_of_a_number() {
+    fn parse_names_keeps_first_name_of_an_id() {
         let text = "root:x:0:0::/root:/bin/sh\ntoor:x:0:0::/:/bin/sh\n:x:5\nbroken\nalice:x:1000:";
         let names = parse_names(text);
         assert_eq!(Names::name(&names, 0), "root");

@@ -1,6 +1,5 @@
-//! Writes the collected relationships to the vaults and measures it.
-//!
-//! Owns batching, the writes in flight, and the latencies. Must never count a relationship that was not acknowledged.
+//! Load phase of the demo: writes the relationships in concurrent batches, and measures throughput and latency. Only
+//! acknowledged relationships are counted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -115,12 +114,12 @@ async fn write(
     let begun = Instant::now();
     let receipt = client.write(vault, operations).await;
     let receipt =
-        receipt.map_err(|error| Failure::failed(format!("writing to vault {vault}: {error}")))?;
+        receipt.map_err(|error| Failure::failed(format!("failed to write to vault {vault}: {error}")))?;
     let latency = begun.elapsed();
     let created = receipt.outcomes.iter().filter(|outcome| **outcome == Outcome::Created).count();
     if created != sent {
         return Err(Failure::failed(format!(
-            "vault {vault}: {created} of {sent} relationships were new, although all were sent once"
+            "vault {vault}: only {created} of {sent} relationships were created, although each was sent once"
         )));
     }
     Ok(AcknowledgedWrite { vault, files: sent / GRANTS_PER_FILE, latency })
@@ -156,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_is_in_one_batch_of_its_vault() {
+    fn batches_contain_each_file_once_in_its_vault() {
         let vaults: Vec<VaultRef> = (1..=4).map(|vault| VaultRef::new(1, vault)).collect();
         let file = |number: usize| FileGrants {
             resource: format!("file:/{number}"),

@@ -1,6 +1,5 @@
-//! Verified answers: one relationship that exists, one that does not, and a proof with one wrong byte.
-//!
-//! Owns this part of the demonstration. Must never show a value that the SDK did not verify.
+//! Proof phase of the demo: an inclusion proof, a non-inclusion proof, and a proof with one corrupt byte. Only values
+//! that the SDK has verified are shown.
 
 use std::time::Duration;
 
@@ -14,11 +13,11 @@ use super::report::{Narrator, milliseconds};
 use crate::failure::Failure;
 use crate::names;
 
-/// Verifications over which the median time is taken.
+/// Number of verifications to take the median time of.
 const CHECKS: usize = 21;
 /// A user who owns nothing.
 const NOBODY: &str = "user:nobody-in-particular";
-/// Position of the wrong byte, from the end: inside the record of the key.
+/// Offset of the corrupt byte from the end of the proof. It falls inside the key's record.
 const WRONG_BYTE_FROM_END: usize = 60;
 
 /// Sizes of the proofs and time to verify them.
@@ -30,7 +29,7 @@ pub(super) struct ProofsReport {
     pub(super) verify_time: Duration,
 }
 
-/// Verifies one present and one absent relationship, and shows that a damaged proof is rejected.
+/// Verifies one present and one absent relationship, and shows that a corrupt proof is rejected.
 pub(super) async fn run(
     client: &Client,
     vaults: &[VaultRef],
@@ -41,7 +40,7 @@ pub(super) async fn run(
     let vault = vaults[file.vault_index(vaults.len())];
     let options = VerifiedOptions::linearizable();
 
-    narrator.step("Prove that a relationship is there");
+    narrator.step("Prove that a relationship exists");
     let key = StateKey::by_resource(&file.resource, "owner", &file.owner);
     let present = client.verified_get(vault, std::slice::from_ref(&key), options).await?;
     let what = names::relationship_text(&file.resource, "owner", &file.owner);
@@ -50,14 +49,14 @@ pub(super) async fn run(
     let bundle = client.trust_bundle().await?;
     print_checks(&present, &bundle, narrator);
 
-    narrator.step("Prove that a relationship is not there");
+    narrator.step("Prove that a relationship does not exist");
     let absent_key = StateKey::by_resource(&file.resource, "owner", NOBODY);
     let absent = client.verified_get(vault, &[absent_key], options).await?;
     let what = names::relationship_text(&file.resource, "owner", NOBODY);
     expect(&absent, false, &what)?;
     narrator.fact(&what);
     narrator.held(format_args!(
-        "proved absent with {} bytes: the path that any such key would lie on ends elsewhere",
+        "proved absent with {} bytes: the key's path in the state tree ends without it",
         absent.proof_bytes
     ));
 
@@ -92,12 +91,12 @@ fn print_checks(answer: &VerifiedGet, bundle: &TrustBundle, narrator: &mut Narra
     let block = &answer.proved.block;
     let checkpoint = &block.checkpoint;
     let (header, size) = (&block.header, checkpoint.size);
-    narrator.held(format_args!("the signed checkpoint is of the log {}", checkpoint.origin));
+    narrator.held(format_args!("the signed checkpoint belongs to the log {}", checkpoint.origin));
     narrator.held(format_args!(
-        "{} voters of the vault's shard signed it (trust bundle {}: {:?}), recently enough",
+        "{} voters of the vault's shard signed it (trust bundle {}: {:?}), and the signatures are fresh",
         block.counted.keys, bundle.sequence, bundle.threshold
     ));
-    narrator.held("it agrees with every checkpoint that this client has seen");
+    narrator.held("it is consistent with every checkpoint that this client has seen");
     narrator.held(format_args!(
         "the header of block {} ({}) is in that log of {size} blocks",
         header.height,
@@ -111,11 +110,11 @@ fn print_checks(answer: &VerifiedGet, bundle: &TrustBundle, narrator: &mut Narra
     ));
     if let [VerifiedValue::Present { record, .. }] = answer.values() {
         narrator.held(format_args!(
-            "the value is the committed one; the record was created in block {}",
+            "the value matches its commitment; the record was created in block {}",
             record.created_height
         ));
     }
-    narrator.held("the client stored the checkpoint on disk before it returned the answer");
+    narrator.held("the client stored the checkpoint on disk before it returned the result");
     narrator.fact(format_args!(
         "{} bytes (checkpoint {}, header {HEADER_LEN}, paths and record {}), checked in {}",
         answer.proof_bytes,
@@ -139,16 +138,16 @@ fn refuse_wrong_byte(
     let mut bytes = proof.encode();
     check(&bytes).map_err(ClientError::from)?;
     narrator.held(format_args!(
-        "unchanged, its {} bytes are believed without a network (with the proofs of who may sign)",
+        "unchanged, its {} bytes verify offline (including the proofs of the voter set)",
         bytes.len()
     ));
     let place = bytes.len().checked_sub(WRONG_BYTE_FROM_END);
-    let place = place.ok_or_else(|| Failure::failed("the proof is too short to be one"))?;
+    let place = place.ok_or_else(|| Failure::failed("the proof is too short"))?;
     bytes[place] ^= 0x01;
     match check(&bytes) {
-        Ok(_) => Err(Failure::failed("a proof with one wrong byte was believed")),
+        Ok(_) => Err(Failure::failed("a proof with one corrupt byte was accepted")),
         Err(error) => {
-            narrator.held(format_args!("with byte {place} changed it is refused: {error}"));
+            narrator.held(format_args!("with byte {place} changed it is rejected: {error}"));
             Ok(())
         }
     }

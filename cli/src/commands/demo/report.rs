@@ -1,6 +1,4 @@
-//! The demonstration's output.
-//!
-//! Owns standard output and number formats. Must never decide whether a check passed.
+//! Terminal output and number formatting for the demo. Callers decide whether a check passed.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -42,7 +40,7 @@ impl Narrator {
         self.line(format_args!("   {mark} {}", printable(&text.to_string())));
     }
 
-    /// Prints why the demonstration ends early.
+    /// Prints the error that aborted the demo.
     pub(super) fn failed(&mut self, text: impl Display) {
         let mark = self.paint("31", "FAILED");
         // It may end with the last lines of a node's log.
@@ -51,7 +49,7 @@ impl Narrator {
         self.line(format_args!("\n{mark}: {}", lines.join("\n")));
     }
 
-    /// Prints our own text unchanged; text from elsewhere must go through the methods above.
+    /// Prints trusted text without escaping. External text must go through the methods above.
     pub(super) fn line(&mut self, text: impl Display) {
         // If standard output is closed, that cannot be reported.
         let _ = writeln!(self.out, "{text}");
@@ -116,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_readable() {
+    fn numbers_are_formatted_for_reading() {
         assert_eq!([0, 999, 1_000, 1_234_567].map(count), ["0", "999", "1 000", "1 234 567"]);
         assert_eq!(rate(12_345.6), "12 346");
         assert_eq!(rate(f64::NAN), "-");

@@ -1,8 +1,8 @@
-//! A namespace of a snapshot, or one vault of it, under a new name, beside the data that is there.
+//! Restores a namespace from a snapshot, or one of its vaults, under a new name alongside existing data.
 //!
-//! Its vaults get new chains: the old ones belong to the old IDs. Every transaction in them carries a client name that
-//! tells the cluster, the vault and the block that the content comes from. The namespace gets its name once it is
-//! complete. Must never write into a namespace that holds anything else.
+//! The restored vaults get new chains, because the old chains are bound to the old IDs. The client name of every
+//! transaction records the source cluster, vault and block. The namespace gets its final name only when it is complete.
+//! A namespace that holds any other data is never written to.
 
 use std::path::Path;
 use std::time::Instant;
@@ -21,14 +21,14 @@ use crate::files::Replay;
 use crate::output;
 use crate::progress_display::ProgressDisplay;
 
-/// Ends the name of a namespace that is not complete, as it ends that of a file.
+/// Name suffix of a partially restored namespace, as for partial files.
 const PART: &str = ".part";
-/// Items that are written as one transaction.
+/// Maximum number of items per transaction.
 const CHUNK_ITEMS: usize = 1_000;
-/// A transaction ends with the item that brings it to this many bytes.
+/// Target transaction size in bytes. A transaction ends with the item that reaches it.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Restores vaults of one namespace as a new one.
+/// Restores vaults of one namespace as a new namespace.
 pub(super) async fn run(
     client: &Client,
     options: &RestoreOptions,
@@ -40,7 +40,7 @@ pub(super) async fn run(
     let part_name = part_name(new_name);
     let complete = existing(client, manifest, (new_name, vaults)).await?;
     if complete.is_some_and(|(_, count)| count < vaults.len()) {
-        // It was restored from fewer vaults. Whoever uses it would see the others half there.
+        // The namespace was restored with fewer vaults. Its clients would see the additional ones partially restored.
         return Err(taken(new_name));
     }
     if complete.is_none() {
@@ -52,7 +52,7 @@ pub(super) async fn run(
             Some((namespace, _)) => namespace,
             None => {
                 let namespace = client.ensure_namespace(&part_name).await?;
-                // It has this name. A cluster whose feature level is too low to rename it says so now, not after hours.
+                // A no-op rename, so that a cluster whose feature level lacks renaming fails now and not after hours.
                 client.rename_namespace(namespace, &part_name).await?;
                 namespace
             }
@@ -81,13 +81,13 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// The name of the namespace until it is complete. Of a long name the end is left out: nodes would refuse a longer one.
+/// Returns the temporary name of the namespace. A long name is truncated to stay within the length limit.
 fn part_name(new_name: &str) -> String {
     let end = new_name.floor_char_boundary(NAME_BYTES_MAX - PART.len());
     format!("{}{PART}", &new_name[..end])
 }
 
-/// Writes the content of these vaults of the snapshot. Returns how many items they have.
+/// Imports the content of the given vaults, and returns the total number of items.
 async fn import_all(
     client: &Client,
     namespace: NamespaceId,
@@ -114,14 +114,14 @@ async fn import_all(
                 display.complain(&format!("vault {}: {count} items", vault.place.vault));
                 items += count;
                 restored += 1;
-                display.reach(restored, || format!("{items} items are there"));
+                display.reach(restored, || format!("{items} items restored"));
             }
         }
     }
     Ok(items)
 }
 
-/// The name under which a vault's content is imported: the cluster continues an import of the same name.
+/// Returns the import name for a vault. It is deterministic, because the cluster resumes an import by name.
 fn import_name(manifest: &Manifest, vault: &VaultSummary) -> String {
     let (cluster, place) = (&manifest.cluster, &vault.place);
     let (height, hash) = (vault.blocks - 1, &vault.block_hash);
@@ -129,11 +129,11 @@ fn import_name(manifest: &Manifest, vault: &VaultSummary) -> String {
 }
 
 fn taken(name: &str) -> Failure {
-    Failure::failed(format!("there is a namespace named {name:?} already"))
+    Failure::failed(format!("namespace {name:?} already exists"))
 }
 
-/// The namespace of this name, if there is one, and how many vaults it has. Errors: it holds more than a restore of the
-/// same vaults has written.
+/// Returns the namespace with this name, if any, and its number of vaults. Fails if it holds data that was not written
+/// by a restore of the same vaults.
 async fn existing(
     client: &Client,
     manifest: &Manifest,
@@ -157,7 +157,7 @@ async fn existing(
     Ok(Some((namespace, others.len() + 1)))
 }
 
-/// Writes the content of a vault of the snapshot. Returns how many items it has.
+/// Imports the content of one vault, and returns the number of items.
 async fn import(
     client: &Client,
     namespace: NamespaceId,
@@ -171,7 +171,7 @@ async fn import(
     let mut import = client.import(vault, &import_name(manifest, source)).await?;
     let durable = import.durable();
     let (mut chunk, mut bytes, mut number, mut count) = (ImportChunk::default(), 0, 0, 0);
-    // By the time of the snapshot, so that a continued import has the same chunks.
+    // Expiry is evaluated at the snapshot's creation time, so that a resumed import produces the same chunks.
     for (key, item) in content.into_present(manifest.created_at) {
         bytes += key.as_bytes().len() + item.value.len();
         count += 1;
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_with_the_longest_name_can_be_restored_too() {
+    fn part_name_fits_name_limit() {
         assert_eq!(part_name("copy"), "copy.part");
         for longest in ["x".repeat(NAME_BYTES_MAX), "\u{e9}".repeat(NAME_BYTES_MAX / 2)] {
             let part = part_name(&longest);

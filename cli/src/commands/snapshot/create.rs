@@ -1,7 +1,7 @@
-//! `snapshot create`: everything that the cluster holds, while it is in use.
+//! `snapshot create`: online backup of a cluster.
 //!
-//! Each vault is written as it was at one moment: with every write that was acknowledged before. Must never leave a part
-//! of a snapshot under its final name.
+//! Each vault is captured at a single point in time, which includes every previously acknowledged write. A partial
+//! snapshot is never left under the final file name.
 
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -28,21 +28,21 @@ use crate::progress_display::ProgressDisplay;
 use crate::signals::Termination;
 use crate::{names, output, stdio};
 
-/// Steps of the progress that each vault counts for.
+/// Progress bar steps per vault.
 const STEPS_PER_VAULT: u64 = 1_000;
-/// The variable that tells where a node keeps its data.
+/// Environment variable with a node's data directory.
 const DATA_DIRECTORY: &str = "LEDGER_DATA_DIR";
-/// Where it does so without that variable.
+/// Default data directory of a node.
 const DATA_DIRECTORY_DEFAULT: &str = "/data";
 
 #[derive(Args, Debug)]
 pub(crate) struct CreateOptions {
-    /// The file, such as backup.tar.gz; its folder is created. `-` is standard output.
+    /// Output file, such as backup.tar.gz, or `-` for standard output. Missing directories are created.
     file: PathBuf,
-    /// Only this namespace, by number or name.
+    /// Back up only this namespace (ID or name).
     #[arg(long, short = 'n')]
     namespace: Option<String>,
-    /// Only this vault of it, and the namespace's own entities.
+    /// Back up only this vault of the namespace, plus the namespace-level entities.
     #[arg(long, short = 'v', requires = "namespace")]
     vault: Option<u64>,
 }
@@ -111,7 +111,7 @@ async fn write<W: Write>(
         };
         match add_vault(client, &mut writer, (listed, &options.file), reached).await? {
             Some(summary) => vaults.push(summary),
-            None => display.complain(&format!("vault {} was deleted meanwhile", listed.vault)),
+            None => display.complain(&format!("vault {} was deleted during the backup", listed.vault)),
         }
     }
     drop(display);
@@ -122,7 +122,7 @@ async fn write<W: Write>(
     Ok((out, measure, manifest))
 }
 
-/// Writes one vault; `None` if it was deleted. Reports how many of its blocks are written.
+/// Writes one vault, reporting progress to `reached`. Returns `None` if the vault was deleted.
 async fn add_vault<W: Write>(
     client: &Client,
     writer: &mut SnapshotWriter<W>,
@@ -154,13 +154,13 @@ async fn add_vault<W: Write>(
     writer.end(out).map(Some).map_err(failed)
 }
 
-/// The vault's place with its proof, and the proof of its newest block; `None` if it was deleted.
+/// Fetches the vault's metadata with its proof, and the proof of its latest block. Returns `None` if it was deleted.
 async fn proofs(
     client: &Client,
     listed: Listed,
 ) -> Result<Option<(VaultPlace, Option<SavedProof>, VerifiedGet)>, Failure> {
     let (vault, newest) = (listed.vault, VerifiedOptions::linearizable());
-    // Any key will do: what matters is the signed checkpoint in the answer.
+    // Any key works, because only the signed checkpoint in the response is needed.
     let tip = client.verified_get(vault, &[StateKey::entity("snapshot")], newest).await;
     let tip = match tip {
         Err(error) => return listed.confirm_gone(client, error).await.map(|()| None),
@@ -212,7 +212,7 @@ fn show(
     output::facts(global.format(), &facts, &json);
 }
 
-/// A backup on a node's own volume is lost with it.
+/// Warns about a backup on a node's data volume, which would be lost together with the node.
 fn warn_about_place(file: &Path) {
     let data = std::env::var_os(DATA_DIRECTORY).unwrap_or_else(|| DATA_DIRECTORY_DEFAULT.into());
     let data = std::fs::canonicalize(data).ok();
@@ -220,6 +220,6 @@ fn warn_about_place(file: &Path) {
     if let (Some(data), Some(place)) = (data, place)
         && place.starts_with(data)
     {
-        stdio::complain("warning: this file is on the volume of a node; copy it away");
+        stdio::complain("warning: the backup is on a node's data volume; copy it elsewhere");
     }
 }

@@ -1,8 +1,8 @@
-//! A snapshot into the cluster whose chains it is the beginning of: what was written since is taken back.
+//! In-place restore: reverts the writes made since a snapshot, in a cluster whose chains extend the snapshot's.
 //!
-//! Nothing is rewritten. New transactions give every key that changed since the snapshot the content that it had, so that
-//! clients and auditors see both the mistake and its correction. Must never write before all vaults were found to
-//! continue the snapshot's chains.
+//! History is not rewritten. Compensating transactions reset every modified key to its value in the snapshot, so
+//! clients and auditors see both the mistake and its correction. Nothing is written until all vaults are confirmed to
+//! extend the snapshot's chains.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -22,12 +22,12 @@ use crate::files::Replay;
 use crate::progress_display::ProgressDisplay;
 use crate::{names, output};
 
-/// Operations that are written as one transaction.
+/// Maximum number of operations per transaction.
 const CHUNK_OPERATIONS: usize = 1_000;
-/// A transaction ends with the operation that brings its values to this many bytes.
+/// Target size of a transaction's values in bytes. A transaction ends with the operation that reaches it.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Takes back what was written since the snapshot.
+/// Reverts the writes made since the snapshot.
 pub(super) async fn run(
     client: &Client,
     options: &RestoreOptions,
@@ -40,7 +40,7 @@ pub(super) async fn run(
     let mut changed = BTreeMap::new();
     let display = ProgressDisplay::without_end("comparing the vaults with the snapshot");
     for vault in vaults {
-        // Whoever names a vault wants nothing else to change, the namespace's own entities neither.
+        // With `--vault`, nothing else may change, not even the namespace-level entities.
         if options.vault.is_none_or(|only| only == vault.place.vault) {
             changed.insert(vault.place.vault_ref(), changed_since(client, vault).await?);
         }
@@ -82,24 +82,24 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Errors: the operator means another cluster.
+/// Fails unless `given` is the ID of the connected cluster.
 async fn confirm(client: &Client, given: Option<&str>) -> Result<(), Failure> {
     let read = client.read(VaultRef::SYSTEM, CLUSTER_KEY, Consistency::Linearizable).await?;
     let cluster = read.value.and_then(|value| ClusterEntity::decode(&value).ok());
-    let cluster = cluster.ok_or_else(|| Failure::failed("the cluster does not tell its ID"))?;
+    let cluster = cluster.ok_or_else(|| Failure::failed("failed to read the cluster ID"))?;
     let id = cluster.id.to_string();
     match given == Some(id.as_str()) {
         true => Ok(()),
         false => {
-            Err(Failure::usage(format!("this is cluster {id}: give --confirm {id} if it is meant")))
+            Err(Failure::usage(format!("connected to cluster {id}: specify --confirm {id} if this is the intended cluster")))
         }
     }
 }
 
-/// What the vault's blocks after the snapshot changed. Errors: the vault's chain does not continue the snapshot's.
+/// Returns the keys modified since the snapshot. Fails if the vault's chain does not extend the snapshot's.
 async fn changed_since(client: &Client, vault: &VaultSummary) -> Result<Content, Failure> {
     let (name, place) = (vault.place.vault_ref(), &vault.place);
-    // Read by the leader, whose height includes every acknowledged write.
+    // A linearizable read returns a height that includes every acknowledged write.
     let height = match client.read(name, "snapshot", Consistency::Linearizable).await {
         Err(error)
             if matches!(
@@ -108,7 +108,7 @@ async fn changed_since(client: &Client, vault: &VaultSummary) -> Result<Content,
                     | Some(Reason::NamespaceNotFound)
             ) =>
         {
-            let what = format!("vault {name} is gone, and its ID is never used again");
+            let what = format!("vault {name} no longer exists, and its ID cannot be reused");
             let only = match place.vault {
                 0 => String::new(),
                 vault => format!(" --vault {vault}"),
@@ -119,7 +119,7 @@ async fn changed_since(client: &Client, vault: &VaultSummary) -> Result<Content,
         read => read?.height,
     };
     let (last, mut content) = (vault.blocks - 1, Content::default());
-    let other = || Failure::failed(format!("vault {name} does not continue the snapshot's chain"));
+    let other = || Failure::failed(format!("vault {name} does not extend the snapshot's chain"));
     if height < last {
         return Err(other());
     }
@@ -147,7 +147,7 @@ fn decoded(block: &BlockBytes) -> Result<SavedBlock, Failure> {
     })
 }
 
-/// Tells which vaults the snapshot does not know.
+/// Reports the vaults that are not in the snapshot.
 async fn name_new_vaults(
     client: &Client,
     manifest: &Manifest,
@@ -155,12 +155,12 @@ async fn name_new_vaults(
 ) -> Result<(), Failure> {
     let is_known = |vault| data_vaults(manifest).any(|one| one.place.vault_ref() == vault);
     for vault in client.vaults(None).await?.iter().filter(|one| !is_known(one.vault)) {
-        display.complain(&format!("vault {} is newer and stays as it is", vault.vault));
+        display.complain(&format!("vault {} is not in the snapshot and is left unchanged", vault.vault));
     }
     Ok(())
 }
 
-/// The operations that give the changed keys the content that they had.
+/// Returns the operations that reset the modified keys to their values in the snapshot.
 fn differences(current: Content, mut earlier: Content, now_s: u64) -> Vec<Operation> {
     let present =
         |item: Option<Item>| item.filter(|item| item.expires_at == 0 || item.expires_at > now_s);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn only_keys_that_differ_are_written() {
+    fn differences_include_only_changed_keys() {
         let earlier = content(&[("same", Some(("1", 0))), ("gone", Some(("2", 0)))]);
         let current = content(&[
             ("gone", None),

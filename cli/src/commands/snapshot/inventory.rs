@@ -1,7 +1,7 @@
-//! Which vaults a new snapshot contains, according to proofs from `_system`.
+//! Determines the vaults to back up, from verified reads of `_system`.
 //!
-//! A snapshot with a missing vault still verifies. So neither the list of vaults nor a report that one was deleted is
-//! taken on a node's word.
+//! A snapshot with a missing vault still verifies. Therefore both the list of vaults and any report of a deleted vault
+//! must be proved, not taken from a single node.
 
 use ledger_client::{Client, ClientError, ListSelector, Reason, VerifiedOptions};
 use ledger_proof::system_entity::{
@@ -14,16 +14,16 @@ use crate::verified;
 
 const PAGE_ITEMS: u32 = 1_000;
 
-/// A vault to write.
+/// A vault to back up.
 #[derive(Clone, Copy)]
 pub(super) struct Listed {
     pub(super) vault: VaultRef,
-    /// It may not have its genesis block yet.
+    /// True if the vault may not have its genesis block yet.
     is_creating: bool,
 }
 
-/// The vaults to write, in ID order, starting with `_system`: all, those of a namespace, or one vault and the
-/// namespace's own entities.
+/// Returns the vaults to back up in ID order, starting with `_system`: all vaults, those of one namespace, or one vault
+/// plus vault 0 of its namespace.
 pub(super) async fn list(
     client: &Client,
     namespace: Option<&str>,
@@ -35,7 +35,7 @@ pub(super) async fn list(
     };
     let mut listed = live_vaults(client, namespace).await?;
     if listed.is_empty() && namespace.is_some() {
-        return Err(Failure::failed("there is no such namespace"));
+        return Err(Failure::failed("namespace not found"));
     }
     if let Some(number) = vault {
         listed.retain(|one| [0, number].contains(&one.vault.vault.0));
@@ -72,8 +72,8 @@ async fn live_vaults(
 }
 
 impl Listed {
-    /// Succeeds if a failed read of the vault means that it was deleted after it was listed, or not created yet.
-    /// Errors: any other failure, and a deletion that `_system` contradicts.
+    /// Succeeds if a read failed because the vault was deleted after it was listed, or is not created yet. Fails for
+    /// any other error, and for a reported deletion that `_system` contradicts.
     pub(super) async fn confirm_gone(
         self,
         client: &Client,
@@ -94,7 +94,7 @@ impl Listed {
         match entity.map(|entity| entity.state) {
             Some(VaultState::Deleting | VaultState::Deleted) => Ok(()),
             _ => Err(Failure::failed(format!(
-                "vault {} is not deleted according to `_system`, but a node answered: {error}",
+                "vault {} is not deleted according to `_system`, but a node returned: {error}",
                 self.vault
             ))),
         }

@@ -1,4 +1,4 @@
-//! `snapshot restore`: which of the three ways is meant, and the checks that they share.
+//! `snapshot restore`: verifies the snapshot and dispatches to one of the three restore modes.
 
 use std::path::PathBuf;
 
@@ -14,32 +14,32 @@ use crate::names::{self, NamespaceChoice};
 
 #[derive(Args, Debug)]
 pub(crate) struct RestoreOptions {
-    /// The snapshot. A pipe is first copied to a temporary file.
+    /// Snapshot file. A pipe is first copied to a temporary file.
     pub(super) file: PathBuf,
-    /// Check everything and say what would be done, but change nothing.
+    /// Run all checks and show the plan without changing anything.
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Only this namespace of the snapshot, by number or name.
+    /// Restore only this namespace of the snapshot (ID or name).
     #[arg(long, short = 'n')]
     pub(super) namespace: Option<String>,
-    /// Only this vault of it, and the namespace's own entities; with --in-place the vault alone.
+    /// Restore only this vault of the namespace, plus the namespace-level entities unless --in-place is given.
     #[arg(long, short = 'v', requires = "namespace")]
     pub(super) vault: Option<u64>,
-    /// Restore it as a new namespace of this name, beside everything else.
+    /// Restore into a new namespace with this name, alongside existing data.
     #[arg(long = "as", value_name = "NAME", requires = "namespace", conflicts_with = "in_place")]
     pub(super) new_name: Option<String>,
-    /// Take back what was written since the snapshot, in the cluster that made it or was restored from it.
+    /// Revert the writes made since the snapshot, in the source cluster or in a cluster restored from the snapshot.
     #[arg(long, requires = "confirm")]
     pub(super) in_place: bool,
-    /// The ID of the cluster whose data is changed in place.
+    /// ID of the cluster to modify with --in-place.
     #[arg(long, value_name = "CLUSTER_ID", requires = "in_place", conflicts_with = "new_name")]
     pub(super) confirm: Option<String>,
 }
 
 pub(crate) async fn run(options: &RestoreOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    // Before the file is read, which may take minutes.
+    // Checked before the file is read, which may take minutes.
     if let Some(NamespaceChoice::Either(_)) = options.new_name.as_deref().map(names::namespace) {
-        return Err(Failure::usage("a name that is a number is taken for another namespace"));
+        return Err(Failure::usage("a namespace name must not be a number: it would be mistaken for an ID"));
     }
     let input = Input::open(&options.file).and_then(Input::record);
     let input = input.map_err(|error| Failure::file(&options.file, &error))?;
@@ -58,8 +58,8 @@ pub(crate) async fn run(options: &RestoreOptions, global: &GlobalOptions) -> Res
     }
 }
 
-/// Settings of the client. It verifies nothing: the nodes check what they restore, and `--trust` names the cluster that
-/// signed the snapshot. So it needs no directory either.
+/// Returns the client configuration. This client verifies nothing and needs no state directory: the nodes validate what
+/// they restore, and `--trust` refers to the cluster that signed the snapshot.
 fn config(global: &GlobalOptions) -> ClientConfig {
     let mut config = ClientConfig::new(global.addresses.clone());
     config.state_dir.clone_from(&global.state_dir);

@@ -1,7 +1,8 @@
-//! Which vaults of a snapshot are restored.
+//! Selects the vaults to restore from a snapshot.
 //!
-//! Owns what `--namespace` and `--vault` mean: the same as for `snapshot create`, but looked up in the snapshot, because
-//! the cluster may have neither any more. Must never limit what is checked: that is always the whole file.
+//! `--namespace` and `--vault` mean the same as for `snapshot create`, but are resolved against the snapshot, because
+//! they may no longer exist in the cluster. The selection does not limit verification, which always covers the whole
+//! file.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use crate::archive::{Manifest, VaultPlace, VaultSummary};
 use crate::failure::Failure;
 use crate::names::{self, NamespaceChoice};
 
-/// The chosen vaults in the order of the snapshot: all, those of a namespace, or one with the namespace's own entities.
+/// Returns the selected vaults in snapshot order: all vaults, those of one namespace, or one vault plus vault 0.
 pub(super) fn selected<'a>(
     manifest: &'a Manifest,
     namespace: Option<&str>,
@@ -32,7 +33,7 @@ pub(super) fn selected<'a>(
     Ok(vaults)
 }
 
-/// The namespace that a text means in this snapshot.
+/// Resolves a namespace argument against the snapshot.
 fn namespace_id(manifest: &Manifest, asked: &str) -> Result<u64, Failure> {
     let choice = names::namespace(asked);
     let is_meant = |place: &VaultPlace| match choice {
@@ -55,7 +56,7 @@ fn namespace_id(manifest: &Manifest, asked: &str) -> Result<u64, Failure> {
             let choices: Vec<String> = found.iter().map(|id| format!("id:{id}")).collect();
             let choices = choices.join(" or ");
             Err(Failure::usage(format!(
-                "{asked:?} means more than one namespace of the snapshot: give {choices}"
+                "{asked:?} matches more than one namespace in the snapshot: specify {choices}"
             )))
         }
     }
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
     use crate::failure::USAGE;
 
-    /// A snapshot with these vaults, each with the name that its namespace had.
+    /// Builds a manifest from (namespace ID, namespace name, vault ID) triples.
     fn manifest(places: &[(u64, &str, u64)]) -> Manifest {
         let vault = |(namespace, name, vault): &(u64, &str, u64)| VaultSummary {
             place: VaultPlace {
@@ -91,7 +92,7 @@ mod tests {
         }
     }
 
-    /// What is chosen, as `namespace/vault`, or the error.
+    /// Returns the selection as `namespace/vault` pairs, or the error message.
     fn chosen(
         manifest: &Manifest,
         namespace: Option<&str>,
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_or_a_vault_is_chosen_by_what_the_snapshot_calls_it() {
+    fn selection_resolves_names_in_snapshot() {
         let places = [(0, "", 0), (1, "acme", 0), (1, "acme", 1), (1, "acme", 4), (7, "9", 0)];
         let snapshot = manifest(&places);
         let cases = [
@@ -123,9 +124,9 @@ mod tests {
     }
 
     #[test]
-    fn what_the_snapshot_does_not_have_is_named_with_what_it_has() {
+    fn selection_error_lists_available_choices() {
         let snapshot = manifest(&[(0, "", 0), (1, "acme", 0), (1, "acme", 4), (7, "globex", 0)]);
-        // Neither is `_system` a namespace that can be restored.
+        // `_system` cannot be restored either.
         for name in ["nobody", "name:1", "id:2", "id:0", ""] {
             let said = format!("the snapshot has no namespace {name:?}; it has acme, globex");
             assert_eq!(chosen(&snapshot, Some(name), None), Err(said));
@@ -137,17 +138,17 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_two_namespaces_have_is_refused() {
-        // The number of one is the name of the other; and one was renamed while the snapshot was made.
+    fn selection_rejects_ambiguous_name() {
+        // One namespace's ID is the name of another; and a namespace was renamed during the backup.
         let numbered = manifest(&[(1, "acme", 0), (7, "1", 0)]);
         let renamed = manifest(&[(1, "acme", 0), (1, "old", 1), (7, "acme", 0)]);
         for (snapshot, name) in [(&numbered, "1"), (&renamed, "acme")] {
             let refused = selected(snapshot, Some(name), None).unwrap_err();
-            assert!(refused.message().ends_with("give id:1 or id:7"), "{refused}");
+            assert!(refused.message().ends_with("specify id:1 or id:7"), "{refused}");
             assert_eq!(refused.exit_code(), USAGE.into());
         }
         assert_eq!(chosen(&numbered, Some("name:1"), None).as_deref(), Ok("7/0"));
-        // All of its vaults belong to it, under whichever name they were written.
+        // All vaults of the namespace are selected, whichever name they were backed up under.
         assert_eq!(chosen(&renamed, Some("old"), None).as_deref(), Ok("1/0 1/1"));
     }
 }

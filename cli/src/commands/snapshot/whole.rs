@@ -1,8 +1,8 @@
-//! A snapshot into a cluster without data of its own: every vault gets its ID, its blocks and its history back.
+//! Full restore into an empty cluster: every vault keeps its ID, its blocks and its history.
 //!
-//! Owns the order in which that happens. Whatever ends it in the middle, the same command continues: the cluster knows
-//! how many blocks each vault has. So a part can come first, and the rest later. Must never begin in a cluster that holds
-//! anything else than vaults of the same snapshot.
+//! The restore is resumable, because the cluster reports how many blocks each vault already has. Rerunning the command
+//! continues an interrupted restore, and a subset can be restored before the rest. The target cluster must not hold
+//! anything except vaults from the same snapshot.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
@@ -24,11 +24,11 @@ use crate::files::Replay;
 use crate::output;
 use crate::progress_display::ProgressDisplay;
 
-/// Blocks are sent once there are this many bytes. Other vaults wait while one request is applied.
+/// Target request size in bytes. Other vaults wait while a request is applied.
 const SEND_BYTES: usize = 32 * 1024;
-/// Requests with blocks that are under way at a time.
+/// Maximum number of block requests in flight.
 const IN_FLIGHT_MAX: usize = 3;
-/// Bytes of a request besides its blocks.
+/// Allowance for request fields other than the blocks, in bytes.
 const REQUEST_OVERHEAD_BYTES: usize = 16 * 1024;
 
 /// Restores these vaults.
@@ -44,8 +44,8 @@ pub(super) async fn run(
     let largest_block = vaults.iter().filter_map(largest_block).max();
     if largest_block.is_some_and(|bytes| *bytes > REQUEST_BYTES_MAX - REQUEST_OVERHEAD_BYTES) {
         return Err(Failure::failed(
-            "a write of nearly 8 MiB is in the snapshot, and its block is too large to be sent; \
-             restore each namespace with `--namespace NS --as NAME`",
+            "the snapshot has a write of nearly 8 MiB, whose block exceeds the request size limit; restore each \
+             namespace with `--namespace NS --as NAME`",
         ));
     }
     check_target(client, manifest).await?;
@@ -59,7 +59,7 @@ pub(super) async fn run(
         while let Some(part) = parts.recv().await {
             restore.take(part?).await?;
             let there = restore.blocks;
-            display.reach(there, || format!("{there} of {blocks} blocks are there"));
+            display.reach(there, || format!("{there} of {blocks} blocks restored"));
         }
         already_there = Some(restore.already_there);
     }
@@ -87,17 +87,16 @@ pub(super) async fn run(
 fn result(options: &RestoreOptions, is_repeated: bool) -> &'static str {
     match (options.dry_run, is_repeated, &options.namespace) {
         (true, _, _) => "nothing was changed",
-        // Whoever wants to undo a mistake must not believe that this did it.
+        // An operator who wants to undo a mistake must not assume that this run did so.
         (false, true, _) => {
-            "it was restored before, so nothing was changed; \
-             --in-place takes back what was written since"
+            "already restored, so nothing was changed; use --in-place to revert later writes"
         }
         (false, false, None) => "everything is restored",
-        (false, false, Some(_)) => "what was chosen is restored",
+        (false, false, Some(_)) => "the selected vaults are restored",
     }
 }
 
-/// Errors: the cluster holds something that an interrupted restore of this snapshot did not bring.
+/// Fails if the cluster holds data that does not come from an earlier restore of this snapshot.
 async fn check_target(client: &Client, manifest: &Manifest) -> Result<(), Failure> {
     let ours = namespaces(manifest);
     let is_deleted = |one: &&Namespace| {
@@ -105,13 +104,13 @@ async fn check_target(client: &Client, manifest: &Manifest) -> Result<(), Failur
     };
     let there = client.namespaces_with_deleted().await?;
     for namespace in &there {
-        let advice = "restore into a new cluster, or with --namespace and --as, or --in-place";
+        let advice = "restore into a new cluster, or use --namespace with --as, or --in-place";
         let what = if is_deleted(&namespace) { "had a namespace" } else { "has a namespace" };
         let refused = || {
             let (id, name) = (namespace.id, &namespace.name);
             Failure::failed(format!("the cluster {what} {id} named {name:?}: {advice}"))
         };
-        // All else, such as a node that does not answer, says nothing about the data.
+        // Other errors, such as an unresponsive node, say nothing about the cluster's data.
         let of_other_data = |error: ClientError| match error.reason() {
             Some(Reason::InvalidArgument) => refused(),
             _ => error.into(),
@@ -121,12 +120,12 @@ async fn check_target(client: &Client, manifest: &Manifest) -> Result<(), Failur
         }
         let its = data_vaults(manifest).filter(|one| one.place.namespace == namespace.id.0);
         for vault in its.filter(|one| one.place.vault == 0) {
-            // It exists, so this changes nothing.
+            // The vault exists, so this request is a no-op.
             let (place, number) = (to_restore(&vault.place, manifest), vault.place.vault_ref());
             client.restore_vault(number, place).await.map_err(of_other_data)?;
             let reached = client.restore_blocks(number, Vec::new(), None).await?;
             if reached.finished {
-                // Errors if it was another snapshot.
+                // Fails if the vault was restored from a different snapshot.
                 let end = end(manifest, vault, Digest::ZERO)?;
                 let same = client.restore_blocks(number, Vec::new(), Some(end)).await;
                 same.map_err(of_other_data)?;
@@ -167,10 +166,10 @@ fn end(
 struct Restore<'a> {
     client: &'a Client,
     manifest: &'a Manifest,
-    /// Those that are wanted, in order.
+    /// The selected vaults, in order.
     vaults: &'a [&'a VaultSummary],
     vault: Option<RestoringVault>,
-    /// Blocks that the cluster has.
+    /// Number of blocks restored so far.
     blocks: u64,
     /// Vaults that an earlier restore had completed.
     already_there: usize,
@@ -179,11 +178,11 @@ struct Restore<'a> {
 struct RestoringVault {
     client: Client,
     vault: VaultRef,
-    /// Blocks that it had before.
+    /// Number of blocks that the vault had before this run.
     known: u64,
     /// Blocks to send.
     pending: Vec<u8>,
-    /// Blocks that were sent and are not known to be there, in order.
+    /// Unacknowledged requests, in order.
     in_flight: VecDeque<SentBlocks>,
 }
 
@@ -193,7 +192,7 @@ struct SentBlocks {
 }
 
 impl RestoringVault {
-    /// Sends the pending blocks while those before them are being applied.
+    /// Sends the pending blocks, pipelined behind earlier requests.
     async fn send(&mut self) -> Result<(), Failure> {
         if self.in_flight.len() == IN_FLIGHT_MAX {
             self.settle().await?;
@@ -205,8 +204,8 @@ impl RestoringVault {
         Ok(())
     }
 
-    /// Waits for the oldest blocks in flight. After an error they are sent again: they may have overtaken the ones before
-    /// them, which are there by now.
+    /// Waits for the oldest request in flight, and retries it on error: it may have overtaken earlier requests, which
+    /// have completed by now.
     async fn settle(&mut self) -> Result<(), Failure> {
         let Some(SentBlocks { blocks, answer }) = self.in_flight.pop_front() else {
             return Ok(());
@@ -231,7 +230,8 @@ impl Restore<'_> {
         }
     }
 
-    /// `_system` is never wanted: it has no place in another cluster. Nor is a vault that is not complete.
+    /// True if the vault is selected. `_system` is specific to its cluster and is never selected, nor is an incomplete
+    /// vault.
     fn is_wanted(&self, vault: VaultRef) -> bool {
         self.vaults.binary_search_by_key(&vault, |one| one.place.vault_ref()).is_ok()
     }

@@ -1,4 +1,4 @@
-//! The measurements of a workload and their report.
+//! Throughput and latency measurement for `workload run`, and its report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::stdio;
 
-/// Longest latency that the histogram distinguishes, in microseconds.
+/// Upper bound of the latency histogram, in microseconds.
 const LATENCY_MAX_US: u64 = 120_000_000;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -63,13 +63,13 @@ impl Measurement {
         Measurement { begin, end: begin + duration, counts: Mutex::new(counts) }
     }
 
-    /// True once the time is up.
+    /// True after the measurement period has ended.
     pub(crate) fn is_over(&self) -> bool {
         Instant::now() >= self.end
     }
 
-    /// Counts a request that ended now, on the vault with this index. Requests that end during the warm-up or after the
-    /// end are not counted.
+    /// Records a request that has just completed on the vault with this index. Requests that complete outside the
+    /// measurement period are ignored.
     pub(crate) fn record(
         &self,
         vault: usize,
@@ -166,13 +166,13 @@ impl Report {
         output::facts(format, &facts, &self.json);
     }
 
-    /// Fails if nothing succeeded, or if an answer failed verification.
+    /// Fails if no request succeeded, or if a response failed verification.
     pub(crate) fn outcome(&self) -> Result<(), Failure> {
         if self.refused > 0 {
-            return Err(Failure::refused(format!("{} answers of the workload", self.refused)));
+            return Err(Failure::refused(format!("{} workload responses failed verification", self.refused)));
         }
         if self.requests == 0 {
-            return Err(Failure::failed("no request of the workload succeeded"));
+            return Err(Failure::failed("no workload request succeeded"));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Prepares a workload: creates vaults, and fills them for reads.
+//! Workload setup: creates vaults, and populates them for read workloads.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use crate::failure::Failure;
 use crate::names::{self, NamespaceChoice};
 use crate::session;
 
-/// Entities per transaction while filling.
+/// Maximum number of entities per transaction while populating a vault.
 const FILL_BATCH: u64 = 500;
-/// Most bytes of values in such a transaction.
+/// Maximum total size of the values in such a transaction, in bytes.
 const FILL_BATCH_BYTES: u64 = 4 * 1024 * 1024;
-/// Vaults that are created at the same time. Each waits for several nodes.
+/// Number of vaults created concurrently. Each creation waits for several nodes.
 const CREATED_AT_ONCE: usize = 32;
 
 /// The vaults to use; missing ones are created.
@@ -67,7 +67,7 @@ async fn namespace(client: &Client, text: &str) -> Result<NamespaceId, Failure> 
     }
 }
 
-/// Writes every key that reads may ask for, in all vaults concurrently.
+/// Writes every key that the workload may read, in all vaults concurrently.
 pub(crate) async fn fill(
     client: &Client,
     options: &WorkloadOptions,
@@ -83,7 +83,7 @@ pub(crate) async fn fill(
         tasks.spawn(fill_vault(client.clone(), vault, options.clone(), bar.clone()));
     }
     while let Some(ended) = tasks.join_next().await {
-        let ended = ended.map_err(|error| Failure::failed(format!("filling ended: {error}")))?;
+        let ended = ended.map_err(|error| Failure::failed(format!("failed to populate a vault: {error}")))?;
         ended?;
     }
     bar.finish_and_clear();

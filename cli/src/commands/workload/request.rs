@@ -1,5 +1,5 @@
-//! Requests that are encoded once for each client. For each use, the vault is put in front, and only the idempotency key
-//! and the numbers in keys and values are overwritten in place: they have a fixed width.
+//! Pre-encoded request templates, one per client. For each request, the vault is prepended, and the fixed-width
+//! idempotency key and the numbers in keys and values are overwritten in place.
 
 use bytes::{Bytes, BytesMut};
 use ledger_client::Consistency;
@@ -12,7 +12,7 @@ use super::{Work, WorkloadOptions};
 /// Bytes of an idempotency key, and digits of a number in a key.
 const SLOT_BYTES: usize = 16;
 
-/// A fast seeded random number generator (SplitMix64), so that drawing keys costs nothing compared to a request.
+/// A fast seeded random number generator (SplitMix64), so that generating keys is negligible compared to a request.
 pub(crate) struct Numbers(u64);
 
 impl Numbers {
@@ -51,7 +51,7 @@ pub(crate) fn value(bytes: usize, numbers: &mut Numbers) -> Vec<u8> {
     value
 }
 
-/// How a part of the request is drawn.
+/// How a variable part of the request is generated.
 enum Draw {
     /// 16 raw bytes, always unique.
     IdempotencyKey,
@@ -59,11 +59,11 @@ enum Draw {
     Below(u64),
 }
 
-/// An encoded request with placeholders, for any vault. One for each of thousands of vaults would take longer to prepare
-/// than the measurement lasts.
+/// An encoded request with placeholders, usable for any vault. Preparing one per vault would take longer than the
+/// measurement when there are thousands of vaults.
 pub(crate) struct Template {
     bytes: Vec<u8>,
-    /// The offset of each part that is drawn anew.
+    /// Offset of each part that is regenerated for every request.
     slots: Vec<(usize, Draw)>,
     operations: u64,
 }
@@ -120,7 +120,7 @@ impl Template {
         self.operations
     }
 
-    /// The next request, to this vault.
+    /// Returns the next request for `vault`.
     pub(crate) fn next(&mut self, vault: VaultRef, numbers: &mut Numbers) -> Bytes {
         for (at, draw) in &self.slots {
             let place = &mut self.bytes[*at..at + SLOT_BYTES];
@@ -132,20 +132,20 @@ impl Template {
                 }
             }
         }
-        // Reads name their vault in the same first two fields as writes.
+        // Reads and writes identify their vault in the same first two protobuf fields.
         let named = v1::ReadRequest {
             namespace_id: Some(vault.namespace.into()),
             vault_id: Some(vault.vault.into()),
             ..v1::ReadRequest::default()
         };
         let mut request = BytesMut::with_capacity(named.encoded_len() + self.bytes.len());
-        named.encode(&mut request).expect("there is room");
+        named.encode(&mut request).expect("the buffer has enough capacity");
         request.extend_from_slice(&self.bytes);
         request.freeze()
     }
 }
 
-/// A write without its vault.
+/// Encodes a write request without its vault fields.
 fn write_request(client_id: &str, operations: Vec<Operation>, marks: &mut Marks<'_>) -> Vec<u8> {
     let request = v1::WriteRequest {
         namespace_id: None,
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn each_request_is_whole_and_has_its_own_keys() {
+    fn template_yields_valid_writes_with_unique_keys() {
         let options = options("ledger-cli workload run --op batch --batch 7 --keys 100");
         let mut numbers = Numbers::new(1);
         let mut template = Template::new(&options, "load", &mut numbers);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_ask_for_keys_that_were_filled_in() {
+    fn template_reads_only_populated_keys() {
         let options = options("ledger-cli workload run --op read-linearizable --keys 3");
         let mut numbers = Numbers::new(1);
         let vault = VaultRef::new(1, 300);
