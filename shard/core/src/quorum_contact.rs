@@ -1,9 +1,10 @@
 //! Quorum contact: the last time at which a replica is known to have applied everything that its shard had committed.
 //!
-//! Hearing from a leader does not prove that: the leader may have lost its quorum, and the replica may be unable to apply
-//! what it hears. A ReadIndex request (Raft thesis, section 6.4) does, once its index is applied. So whoever depends on a
-//! replica being current *probes* it with such a request, and all of them share one probe. A shard that nobody depends on
-//! is never probed. Any other proof, such as a leader lease, can be recorded with [`QuorumContact::confirm`].
+//! Receiving messages from a leader does not prove that: the leader may have lost its quorum, and the replica may be
+//! unable to apply what it receives. A ReadIndex request (Raft thesis, section 6.4) does, once its index is applied. So
+//! consumers that need a replica to be current *probe* it with such a request, and all of them share one probe. A shard
+//! without consumers is never probed. Any other proof, such as a leader lease, can be recorded with
+//! [`QuorumContact::confirm`].
 //!
 //! All times are milliseconds of the node's monotonic clock, not ticks, so that a paused process sees its contact age.
 
@@ -16,7 +17,7 @@ const FRESH_INTERVALS: u64 = 2;
 /// Probes may fail for this many intervals before contact is lost. Covers an election that takes several rounds.
 const GRACE_INTERVALS: u64 = 3;
 
-/// The time limits of quorum contact.
+/// The intervals and timeouts of quorum contact.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ContactLimits {
     /// How often contact is checked while it is fresh: the longest election timeout.
@@ -35,7 +36,7 @@ impl ContactLimits {
         }
     }
 
-    /// How long a replica may go without a leader or a successful probe before that is more than an election.
+    /// How long a replica may lack a leader or a successful probe before an election can no longer explain it.
     pub fn grace_ms(self) -> u64 {
         GRACE_INTERVALS * self.probe_interval_ms
     }
@@ -59,12 +60,12 @@ pub struct QuorumContact {
 }
 
 impl QuorumContact {
-    /// Everything that was committed before this time is applied here. `None` if that was never confirmed.
+    /// Everything committed before this time is applied locally. `None` if that was never confirmed.
     pub fn confirmed_ms(self) -> Option<u64> {
         self.confirmed_ms
     }
 
-    /// Records proof that everything committed before `time_ms` is applied here.
+    /// Records proof that everything committed before `time_ms` is applied locally.
     pub fn confirm(&mut self, time_ms: u64) {
         self.confirmed_ms = self.confirmed_ms.max(Some(time_ms));
     }

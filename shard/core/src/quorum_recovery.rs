@@ -1,10 +1,10 @@
-//! A replica that goes on alone, because the majority of its shard is lost for good: which rows change.
+//! Unsafe recovery from quorum loss: rewrites a surviving replica's rows so that it becomes its shard's only member.
 //!
-//! Owns these rows. Must never decide that a majority is lost: an operator does, and `_system` names the replica.
+//! An operator declares the quorum lost, and `_system` names the surviving replica; this module only computes the rows.
 //!
-//! The log may end with entries of which nobody knows whether they were committed. All of them count: an acknowledged write
-//! may be among them, and whoever proposed one that was not has no answer. Members change in none of them, because the
-//! replica gets its members from the recovery.
+//! The log may end with entries whose commit status is unknown. All of them are applied: they may include acknowledged
+//! writes, and the proposers of the others never received a result. Membership changes among them are ignored, because
+//! the recovery sets the membership.
 
 use std::collections::BTreeSet;
 
@@ -17,26 +17,26 @@ use crate::effects::{CommittedEntries, ConfState, MembershipUpdate, Replica, Rep
 use crate::entry::{Command, EntryBuilder, EntryData, EntryKind, LogEntry};
 use crate::rows::{ShardRow, VaultRow, VaultStatus};
 
-/// What a replica is to do.
+/// The parameters of a replica's recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuorumRecovery {
     /// The shard.
     pub shard: ShardId,
-    /// The replica that goes on.
+    /// The surviving replica.
     pub replica_id: ReplicaId,
-    /// The epoch of the shard's entity that names it as the only one.
+    /// The shard epoch in which it is the only replica.
     pub epoch: u64,
-    /// The epoch of the logs of its vaults from then on.
+    /// The new log epoch of the shard's vaults.
     pub log_epoch: u64,
 }
 
 impl QuorumRecovery {
-    /// True until the replica has become the only one.
+    /// True until the replica has become the only member.
     pub fn is_due(&self, replica: &ReplicaBoot) -> bool {
         replica.replica_id == self.replica_id && replica.conf_state.epoch < self.epoch
     }
 
-    /// Entries of the replica's log as committed ones.
+    /// Treats entries of the replica's log as committed.
     pub fn committed(&self, replica: &ReplicaBoot, entries: &[LogEntry]) -> CommittedEntries {
         let changes = entries.iter().filter(|entry| entry.kind != EntryKind::Normal);
         let members = changes.map(|entry| MembershipUpdate {
@@ -48,8 +48,9 @@ impl QuorumRecovery {
         CommittedEntries { shard: self.shard, entries, members }
     }
 
-    /// An entry without its commands for vaults that cannot be read: they would stop the state machine, and keep every other
-    /// vault closed. Others keep their places in the entry, after which transactions are named. Errors if it is malformed.
+    /// Returns the entry with its commands for unreadable vaults replaced by no-ops. Those would stop the state machine
+    /// and keep all other vaults unavailable. The remaining commands keep their positions, from which transaction IDs
+    /// are derived. Fails if the entry is malformed.
     pub fn without(
         &self,
         entry: &LogEntry,
@@ -70,10 +71,10 @@ impl QuorumRecovery {
         Ok(LogEntry { data: rest.finish(), checksum: None, ..entry.clone() })
     }
 
-    /// The next row of a vault of the shard; `None` if it stays as it is. Nobody reads or writes a vault whose last blocks
-    /// may be lost, until a recovery block says so. `_system` goes on at once: its trust bundle says it.
+    /// Returns a vault's updated row, or `None` if it is unchanged. A vault that may have lost its last blocks is
+    /// unavailable until a recovery block records that. `_system` stays available, because its trust bundle records it.
     pub fn vault_row(&self, row: &VaultRow) -> Option<VaultRow> {
-        // A released vault stays as its replicas have confirmed it. Its next owner closes it if necessary.
+        // A released vault is frozen in the state that its replicas confirmed. Its next owner marks it if necessary.
         let is_ours = row.owner == self.shard && !row.is_released;
         let closed = closed_row(row, self.log_epoch).filter(|_| is_ours)?;
         Some(match self.shard {
@@ -82,7 +83,7 @@ impl QuorumRecovery {
         })
     }
 
-    /// The shard's next row: this replica is the only one.
+    /// Returns the shard's updated row, with this replica as the only member.
     pub fn shard_row(&self, row: &ShardRow) -> ShardRow {
         let mut replicas: Vec<Replica> = row.replicas.clone();
         replicas.retain(|one| one.replica_id == self.replica_id);
@@ -92,7 +93,7 @@ impl QuorumRecovery {
     }
 }
 
-/// Those of some vaults that fail, found by halves: few of many are damaged. `fails` says whether one of a part does.
+/// Finds the failing vaults by bisection, since few are corrupt. `fails` reports whether any vault in a subset fails.
 pub fn failing_vaults<E>(
     vaults: &[VaultRef],
     mut fails: impl FnMut(&[VaultRef]) -> Result<bool, E>,
@@ -112,20 +113,20 @@ pub fn failing_vaults<E>(
     Ok(failing)
 }
 
-/// A command that changes nothing: no shard ever had this vault.
+/// A no-op command: it addresses a vault that no shard ever owned.
 fn nothing() -> Vec<u8> {
     let (kind, vault) = (CommandKind::SealVault as u8, VaultRef::new(u64::MAX, u64::MAX));
     Command { kind, vault, owner_epoch: OwnerEpoch(0), body: &SealVault.encode() }.encode()
 }
 
-/// The row of a vault that stays closed until a recovery block begins this epoch of its log. `None` if it is deleted, or in
-/// this epoch already. An earlier recovery may have closed it, and not have come to its block.
+/// Returns the row of a vault that is unavailable until a recovery block starts this log epoch. `None` if the vault is
+/// deleted or already in this epoch. An earlier, unfinished recovery may already have made it unavailable.
 pub(crate) fn closed_row(row: &VaultRow, log_epoch: u64) -> Option<VaultRow> {
     let status = match row.status {
         VaultStatus::Active | VaultStatus::ReadOnly | VaultStatus::Recovering => {
             VaultStatus::Recovering
         }
-        // It still gets the blocks of a snapshot, whose end is its recovery block.
+        // The restore continues, and its final block serves as the recovery block.
         VaultStatus::Restoring => VaultStatus::Restoring,
         VaultStatus::Deleted | VaultStatus::Purged => return None,
     };
@@ -144,7 +145,7 @@ mod tests {
         QuorumRecovery { shard: ShardId(1), replica_id: ReplicaId(7), epoch: 3, log_epoch: 9 };
 
     #[test]
-    fn vaults_are_closed_under_the_next_log_epoch_once() {
+    fn recovery_marks_vaults_with_next_log_epoch_once() {
         let mut machine = Machine::new();
         machine.commit(&[set("a", "1")]);
         let row = machine.vault_row(vault());
@@ -157,8 +158,8 @@ mod tests {
         let deleted = VaultRow { status: VaultStatus::Deleted, ..row.clone() };
         assert_eq!(recovery.vault_row(&deleted), None);
         let released = VaultRow { is_released: true, ..row.clone() };
-        assert_eq!(recovery.vault_row(&released), None, "nobody changes it before it is adopted");
-        // The blocks of a snapshot go on where they were, in the next epoch.
+        assert_eq!(recovery.vault_row(&released), None, "a released vault is frozen until it is adopted");
+        // A restore in progress continues in the next epoch.
         let restoring = VaultRow { status: VaultStatus::Restoring, ..row.clone() };
         let next = VaultRow { log_epoch: 9, ..restoring.clone() };
         assert_eq!(recovery.vault_row(&restoring), Some(next));
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vault_that_an_earlier_recovery_left_closed_is_opened_by_the_next_one() {
+    fn recovery_takes_over_vault_of_unfinished_earlier_recovery() {
         let mut machine = Machine::new();
         machine.commit(&[set("a", "1")]);
         let row = machine.vault_row(vault());
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commands_of_a_vault_that_cannot_be_read_are_left_out() {
+    fn recovery_skips_commands_of_unreadable_vaults() {
         let mut machine = Machine::new();
         let recovery = QuorumRecovery { shard: SHARD, ..RECOVERY };
         let other = VaultRef::new(70, 1);
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn few_damaged_vaults_are_found_among_many_without_trying_each() {
+    fn failing_vaults_are_found_by_bisection() {
         let vaults: Vec<VaultRef> = (0..1000).map(|number| VaultRef::new(1, number)).collect();
         for damaged in [&[][..], &[0], &[999], &[0, 1, 500, 999]] {
             let damaged: BTreeSet<VaultRef> =
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_replica_becomes_the_only_member_once() {
+    fn recovery_makes_replica_the_only_member_once() {
         let replica = |number| Replica { replica_id: ReplicaId(number), node: NodeId(number) };
         let replicas = vec![replica(6), replica(7), replica(8)];
         let mut boot = ReplicaBoot::new_shard(ShardId(1), ReplicaId(7), replicas.clone());
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn members_stay_while_the_rest_of_the_log_is_applied() {
+    fn recovery_ignores_membership_changes_in_log_tail() {
         let replicas = vec![Replica { replica_id: ReplicaId(7), node: NodeId(1) }];
         let boot = ReplicaBoot::new_shard(ShardId(1), ReplicaId(7), replicas);
         let entry = |index, kind| LogEntry { index, term: 5, kind, data: vec![1], checksum: None };

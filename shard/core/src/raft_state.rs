@@ -1,6 +1,4 @@
-//! What Raft keeps of a shard and its members: plain data that is in memory, in rows and in messages alike.
-//!
-//! Owns the types. Must never have behavior.
+//! Persistent Raft state and membership of a shard, as plain data types shared by memory, rows and messages.
 
 use ledger_types::{NodeId, ReplicaId};
 
@@ -26,7 +24,7 @@ pub struct ConfState {
     pub voters_outgoing: Vec<u64>,
     /// Future learners, once the joint configuration is left.
     pub learners_next: Vec<u64>,
-    /// The epoch of the shard's entity that these members follow; 0 if they never changed. It only rises.
+    /// The shard epoch that this membership follows; 0 if it never changed. Never decreases.
     pub epoch: u64,
 }
 

@@ -1,6 +1,4 @@
-//! Messages of other nodes that a replica rejects.
-//!
-//! Owns the reasons. Must never decide what follows from them.
+//! The reasons for which a replica rejects a peer's message. The executor decides how to react.
 
 use ledger_proof::encoding::DecodeError;
 use ledger_types::{NodeId, ShardId};
@@ -11,15 +9,15 @@ use thiserror::Error;
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum MessageFault {
     /// The replica named as its sender lives on another node, or follows a different leader in that term.
-    #[error("it does not come from whom it says")]
+    #[error("sender does not match the claimed replica or leader")]
     Sender,
     /// Its sender is not in the replica table, and only members may send this message.
-    #[error("its sender is no member of the shard")]
+    #[error("sender is not a member of the shard")]
     UnknownPeer,
     /// Replicas never send such a message.
-    #[error("it is malformed")]
+    #[error("malformed Raft message")]
     Malformed,
-    /// An entry in it was corrupted in transit, or cannot be decoded here.
+    /// An entry was corrupted in transit, or this build cannot decode it.
     #[error("entry {index}: {source}")]
     Entry { index: u64, source: DecodeError },
 }

@@ -1,12 +1,10 @@
-//! One replica of a shard: Raft, its log in memory, and the requests that wait for it.
+//! A shard's Raft replica: the raft-rs node, its in-memory log, and the requests that wait for it.
 //!
-//! Owns, with its submodules, everything that names a raft-rs type; its messages leave as opaque bytes. Must never
-//! wait, and must never release a message or an acknowledgment before what it promises is durable (I1).
+//! This module and its submodules encapsulate all raft-rs types; messages leave as opaque bytes. A replica never
+//! blocks, and never releases a message or an acknowledgment before the state that it promises is durable (I1).
 //!
-//! [`RaftReplica`] is one type whose methods are grouped by subject in the submodules. So they import this file, and this
-//! file imports the types of its fields from them. What only a few events need, such as reads, snapshots and repairs, is
-//! called here if there is something to do. On a leader, a plain write passes only this file, `intake.rs` and
-//! `storage.rs`.
+//! [`RaftReplica`] is one type whose methods are grouped by subject in the submodules, such as elections, reads,
+//! snapshots and repair.
 
 mod closing;
 mod damage;
@@ -95,7 +93,7 @@ pub(crate) struct RaftReplica {
     random: u64,
     election_timeout: usize,
     drawn_for: (u64, StateRole, u64),
-    /// The voter that should lead; its shard's number decides while there is none.
+    /// The preferred leader. If unset, it is derived from the shard ID.
     preferred_leader: Option<ReplicaId>,
     /// This replica's node should not lead.
     is_ineligible: bool,
@@ -121,13 +119,13 @@ pub(crate) struct RaftReplica {
     conf_durability: ConfDurability,
     /// A snapshot being received.
     incoming: Option<IncomingSnapshot>,
-    /// Damage of the local state.
+    /// Set while the local state is corrupt.
     damage: Option<Damage>,
     /// Entries acknowledged up to this term may be missing from the log; 0 for none.
     lost_term: u64,
-    /// The replica ends as soon as no answer is outstanding.
+    /// Set if the replica is shutting down, which it does once no I/O is outstanding.
     closing: Option<Closing>,
-    /// Log writes, installations and fetches that are not answered yet.
+    /// Number of outstanding log writes, snapshot installations and fetches.
     open_answers: u64,
     /// The leader's log is truncated up to this index.
     leader_log_floor: u64,
@@ -136,7 +134,7 @@ pub(crate) struct RaftReplica {
     ticks_since_truncation: u32,
     /// Entries or bytes that make a truncation worthwhile.
     truncation_batch: (u64, u64),
-    /// How fast the log may grow.
+    /// Write throttle that limits how fast the log may grow.
     pace: Pace,
     /// The log is due for the next truncation check.
     is_log_sample_due: bool,
@@ -148,8 +146,8 @@ pub(crate) struct RaftReplica {
 }
 
 impl RaftReplica {
-    /// One tick of Raft's clock. True if there are effects to collect. Leadership is not transferred to
-    /// `lagging_nodes`, and `full_nodes` take no entries.
+    /// Advances Raft's logical clock by one tick. Returns true if there are effects to collect. Leadership is not
+    /// transferred to `lagging_nodes`, and `full_nodes` accept no entries.
     pub(crate) fn tick(
         &mut self,
         now_ms: u64,
@@ -178,8 +176,8 @@ impl RaftReplica {
         stirred || !self.reads.is_empty() || self.round.is_some() || !self.queue.is_empty()
     }
 
-    /// Processes a message of another replica, sent by this node. An invalid message is dropped, and reported if the
-    /// sender is at fault.
+    /// Processes a message from another replica, received from node `from`. An invalid message is dropped, and reported
+    /// if the sender is at fault.
     pub(crate) fn step(
         &mut self,
         (from, now): (NodeId, Now),
@@ -197,7 +195,7 @@ impl RaftReplica {
             Ok(Some(decoded)) => decoded,
             Ok(None) => return self.note_activity(),
             Err(fault) => {
-                // It may be from a leader that is not known here yet, which is accepted only once the old one is silent.
+                // It may be from a new, unknown leader, which is accepted only once the old one is unresponsive.
                 self.note_activity();
                 let shard = self.shard;
                 effects.refused.push(RefusedMessage { shard, from, fault });
@@ -206,8 +204,8 @@ impl RaftReplica {
         };
         self.observe_message(&mut decoded, message, peers);
         match decoded.get_msg_type() {
-            // With a damaged state it would give the lead back at once, and a new leader that is to leave its shard would
-            // ask again each time, before it has heard of the damage.
+            // A corrupt replica would transfer leadership back immediately. A new leader that is leaving its shard
+            // would then retry the transfer each time, before it learns of the corruption.
             MessageType::MsgTimeoutNow if self.damage.is_some() || self.is_mute() => return,
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote if self.is_mute() => {
                 return;
@@ -227,7 +225,7 @@ impl RaftReplica {
         let _ = self.raw.step(decoded);
         let raft = &self.raw.raft;
         let is_same = self.drawn_for == (raft.term, raft.state, raft.leader_id);
-        // Raft looks at no election timeout while it leads.
+        // raft-rs ignores the election timeout of a leader.
         if !is_same || raft.state != StateRole::Leader {
             self.keep_election_timeout();
         }
@@ -268,9 +266,9 @@ impl RaftReplica {
     /// The state machine's rows up to this index are written.
     pub(crate) fn applied(&mut self, index: u64) {
         // Only the driver advances raft's applied index, and only forward (trap 6).
-        assert!(index >= self.applied && index <= self.apply_sent, "applied follows what was sent");
+        assert!(index >= self.applied && index <= self.apply_sent, "the applied index must be monotonic and not beyond the entries sent to apply");
         self.applied = index;
-        // With a damaged state, both have already released later entries.
+        // If the state machine is stopped, raft-rs and the cache have already advanced past this index.
         if !self.is_machine_stopped() {
             self.raw.advance_apply_to(index);
             self.raw.mut_store().cache.applied_to(index);
@@ -287,8 +285,8 @@ impl RaftReplica {
         !lost.is_empty()
     }
 
-    /// Ends the event: proposes queued commands, sends a ReadIndex request if one is due, and turns every Ready of raft
-    /// into effects. True if the replica has ended.
+    /// Finishes the step: proposes queued commands, sends a ReadIndex request if one is due, and turns every raft-rs
+    /// Ready into effects. Returns true if the replica has shut down.
     pub(crate) fn collect(&mut self, now: Now, effects: &mut Effects) -> bool {
         if self.closing.is_some() {
             return self.close(effects);
@@ -338,10 +336,9 @@ impl RaftReplica {
         !self.reads.is_empty() || self.round.is_some() || !self.confirmed.is_empty()
     }
 
-    /// True if the beginning of the log may be worth deleting: enough of it is applied, or it is large or
-    /// old.
+    /// True if the log may be worth truncating: enough of it is applied, or it is large or old.
     fn is_log_long(&self) -> bool {
-        // The state that replaces a damaged one will continue somewhere in the current log.
+        // The snapshot that replaces a corrupt state will resume from somewhere in the current log.
         if self.stands_still() || self.damage.is_some() {
             return false;
         }
@@ -417,7 +414,7 @@ impl RaftReplica {
                 must_sync,
             });
         }
-        // The other function to advance ends the process when it produces messages of a leader (trap 4).
+        // The synchronous advance function panics if it produces leader messages (trap 4).
         self.raw.advance_append_async(ready);
         self.hand_to_apply(committed, effects);
         if must_sync || !self.unpersisted.is_empty() {
@@ -464,7 +461,7 @@ impl RaftReplica {
         }
     }
 
-    /// Answers the requests that waited for a deposed leader, and reports the change.
+    /// If role, term or leader changed, fails the requests that waited for the old leader and reports the new status.
     fn report_change(&mut self, effects: &mut Effects) {
         let view = self.view();
         if view == self.reported && !self.is_status_due {
@@ -539,20 +536,19 @@ impl RaftReplica {
         self.table.get(&id).or_else(|| self.unknown_peers.get(&id)).copied()
     }
 
-    /// The node of the leader, if it is known and not silent.
+    /// The leader's node, if the leader is known and responsive.
     fn leader_node(&self) -> Option<NodeId> {
         self.node_of(self.raw.raft.leader_id).filter(|_| !self.is_leader_silent())
     }
 
-    /// Checks what always holds, whatever others send, in release builds too: a replica that breaks it would tell others
-    /// something false or write it to its disk. What a message or a row can be wrong about gets an error where it is
-    /// read.
+    /// Checks the invariants that hold regardless of what peers send, in release builds too: a replica that violates
+    /// one would send or persist false data. Invalid messages and rows instead produce errors where they are read.
     fn check_invariants(&self) {
         let log = &self.raw.raft.raft_log;
-        assert!(self.applied <= self.apply_sent, "applied is behind what was sent");
+        assert!(self.applied <= self.apply_sent, "the applied index must not exceed the entries sent to apply");
         assert!(self.apply_sent <= log.committed, "only committed entries are sent to apply");
         assert!(log.committed <= log.last_index(), "the commit index is in the log");
-        assert!(log.last_term() <= self.raw.raft.term, "no entry is of a later term");
+        assert!(log.last_term() <= self.raw.raft.term, "no entry may have a term above the current term");
         // A snapshot is sent to apply before it is durable, and the log begins after it.
         let is_installing = self.is_installing();
         let is_durable = is_installing || self.apply_sent <= log.persisted;
@@ -562,7 +558,7 @@ impl RaftReplica {
         let leads = self.reported.0 == Role::Leader;
         assert!(leads || self.pending.is_empty(), "only a leader has pending entries");
         let knows_conf = !matches!(self.conf_durability, ConfDurability::Unknown);
-        assert_eq!(leads, knows_conf, "a leader, and nobody else, makes its members durable");
+        assert_eq!(leads, knows_conf, "only a leader tracks configuration durability");
         debug_assert!(
             self.pending.iter().all(|one| one.term == self.raw.raft.term),
             "requests wait for entries of their own term"
@@ -578,12 +574,12 @@ impl RaftReplica {
     }
 }
 
-/// Checks that a new hard state takes back nothing that the last one promised to the other replicas.
+/// Checks that a new hard state does not retract anything that the previous one promised to other replicas.
 fn check_hard_state(last: HardState, new: HardState) {
-    assert!(new.term >= last.term, "a term never goes back");
-    assert!(new.commit >= last.commit, "what is committed stays committed");
+    assert!(new.term >= last.term, "the term must not decrease");
+    assert!(new.commit >= last.commit, "the commit index must not decrease");
     let may_vote = new.term > last.term || last.vote == raft::INVALID_ID;
-    assert!(may_vote || new.vote == last.vote, "a replica has one vote in a term");
+    assert!(may_vote || new.vote == last.vote, "a replica votes at most once per term");
 }
 
 #[cfg(test)]

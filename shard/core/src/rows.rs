@@ -1,12 +1,11 @@
-//! Keys and values of every persisted row.
+//! On-disk row layout: the keys and values of every persisted row.
 //!
-//! Owns the bytes on disk: how rows are named, ordered and versioned. Must never decide what is written or when, which
-//! version a reader sees, or whether a retry repeats. Integers are big-endian, so the order of rows is the order of
-//! their numbers.
+//! This module defines how rows are named, ordered and versioned, but not what is written or when. Integers are
+//! big-endian, so rows sort in numeric order.
 //!
-//! The families `raft` and `vaults` have files of their own. Those with the content of vaults are here: current and
-//! earlier states, tree pages, blocks, and what each client has committed. Every key begins with `vault 16`, which is
-//! left out:
+//! The `raft` and `vaults` column families have their own modules. Those with vault content are defined here: current
+//! and historical state, tree pages, blocks and client sessions. Every key begins with `vault 16`, which is omitted
+//! below:
 //!
 //! - `latest`: `state key` -> record 93 ‖ value.
 //! - `history`: `escaped state key ‖ superseded height u64 ‖ superseded tx u32` -> record 93, valid from the record's own
@@ -57,16 +56,16 @@ const TAG_BODY: u8 = 1;
 const TAG_LOG_NODE: u8 = 2;
 const TAG_CHECKPOINT: u8 = 3;
 const CHECKPOINT_VERSION: u8 = 1;
-/// Most transactions in a body; an entry has fewer commands.
+/// Maximum number of transactions in a body; an entry has fewer commands.
 const TRANSACTIONS_MAX: usize = 65_536;
 /// Largest transaction in bytes; requests are smaller.
 const TRANSACTION_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// First byte of both values in the `sessions` family.
+/// First byte of both kinds of value in the `sessions` column family.
 const SESSIONS_VERSION: u8 = 1;
 const TAG_SESSION_KEY: u8 = 1;
 const TAG_SESSION_CLIENT: u8 = 2;
 
-/// A family of rows. One column family each; the set is small and fixed.
+/// A column family. The set is small and fixed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Family {
@@ -74,7 +73,7 @@ pub enum Family {
     Meta = 0,
     /// Raft logs and hard states.
     Raft = 1,
-    /// Vault rows, shard rows, owned tables.
+    /// Vault rows, shard rows and ownership tables.
     Vaults = 2,
     /// State key -> record and value.
     Latest = 3,
@@ -89,7 +88,7 @@ pub enum Family {
 }
 
 impl Family {
-    /// Every family, in the order of their numbers.
+    /// Every column family, in numeric order.
     pub const ALL: [Family; 8] = [
         Family::Meta,
         Family::Raft,
@@ -101,7 +100,7 @@ impl Family {
         Family::Sessions,
     ];
 
-    /// The family's name in the store.
+    /// The column family's name in the store.
     pub fn name(self) -> &'static str {
         match self {
             Family::Meta => "meta",
@@ -116,7 +115,7 @@ impl Family {
     }
 }
 
-/// The families whose keys begin with a vault: all data of a vault except its row and its entry in the owned table.
+/// The column families whose keys begin with a vault: all of a vault's data except its row and its ownership row.
 pub const VAULT_FAMILIES: [Family; 5] =
     [Family::Latest, Family::History, Family::Tree, Family::Blocks, Family::Sessions];
 
@@ -131,7 +130,7 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-/// The range (first key, end) of a vault's rows in any of its families.
+/// The range (first key, end) of a vault's rows in any of its column families.
 pub fn vault_range(vault: VaultRef) -> (Vec<u8>, Vec<u8>) {
     let prefix = vault.to_bytes();
     (prefix.to_vec(), prefix_end(&prefix))
@@ -232,7 +231,7 @@ pub fn retired_page_range(vault: VaultRef, retired_height: u64) -> (Vec<u8>, Vec
     (first, end)
 }
 
-/// The type of a row in the tree family.
+/// The type of a row in the `tree` column family.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum TreeRow {
@@ -356,7 +355,7 @@ pub struct SessionRow {
 }
 
 impl SessionRow {
-    /// The row's value.
+    /// Encodes the row's value.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(69);
         out.push(SESSIONS_VERSION);
@@ -368,7 +367,7 @@ impl SessionRow {
         out
     }
 
-    /// Reads a row's value. Errors on an unknown version or a wrong length.
+    /// Decodes the row's value. Fails on an unknown version or a wrong length.
     pub fn decode(value: &[u8]) -> Result<SessionRow, DecodeError> {
         let mut reader = Reader::versioned(value, SESSIONS_VERSION, "session row version")?;
         let payload_hash = reader.digest("payload hash")?;
@@ -401,7 +400,7 @@ pub struct ClientRow {
 }
 
 impl ClientRow {
-    /// The row's value.
+    /// Encodes the row's value.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(10);
         out.push(SESSIONS_VERSION);
@@ -410,7 +409,7 @@ impl ClientRow {
         out
     }
 
-    /// Reads a row's value. Errors on an unknown version or contract, or a wrong length.
+    /// Decodes the row's value. Fails on an unknown version or deduplication mode, or a wrong length.
     pub fn decode(value: &[u8]) -> Result<ClientRow, DecodeError> {
         let mut reader = Reader::versioned(value, SESSIONS_VERSION, "client row version")?;
         let last_sequence = reader.u64("last sequence")?;
@@ -427,7 +426,7 @@ impl ClientRow {
     }
 }
 
-/// A row of the `sessions` family.
+/// A row of the `sessions` column family.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionsRow {
     /// An idempotency key.
@@ -437,7 +436,7 @@ pub enum SessionsRow {
 }
 
 impl SessionsRow {
-    /// The row's value.
+    /// Encodes the row's value.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             SessionsRow::Key(row) => row.encode(),
@@ -446,7 +445,7 @@ impl SessionsRow {
     }
 }
 
-/// Reads a row of the `sessions` family. Errors if its key has an unknown tag, or if its value is malformed.
+/// Decodes a row of the `sessions` column family. Fails if its key has an unknown tag or its value is malformed.
 pub fn decode_sessions_row(key: &[u8], value: &[u8]) -> Result<SessionsRow, DecodeError> {
     match key.get(VaultRef::LEN) {
         Some(&TAG_SESSION_KEY) => Ok(SessionsRow::Key(SessionRow::decode(value)?)),

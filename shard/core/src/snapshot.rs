@@ -1,6 +1,6 @@
-//! The parts of a shard's snapshot: its manifest, and the records in its files.
+//! Format and limits of a shard snapshot: its manifest, and the records in its files.
 //!
-//! Owns their bytes and their limits. Must never read or write a file, nor decide when a snapshot is created.
+//! File I/O and the decision to create a snapshot are up to the caller.
 //!
 //! Manifest: `0x01 ‖ id 16 ‖ cluster id 16 ‖ shard u64 ‖ sender replica ID u64 ‖ sender node u64 ‖ shard row (u32 len)
 //! ‖ file count u32 ‖ files`. File: `family u8 ‖ rows u64 ‖ bytes u64 ‖ SHA-256 32`. A file is a sequence of records
@@ -19,7 +19,7 @@ use crate::view::Family;
 const VERSION: u8 = 1;
 /// Encoded length of one file in a manifest.
 const FILE_LEN: usize = 1 + 8 + 8 + 32;
-/// Most files of one snapshot: at 64 MiB each, 4 TiB.
+/// Maximum number of files in a snapshot: 4 TiB at 64 MiB each.
 pub const FILES_MAX: usize = 65_536;
 /// Largest shard row in a manifest, in bytes.
 const SHARD_ROW_BYTES_MAX: usize = 128 * 1024;
@@ -59,10 +59,10 @@ impl fmt::Debug for SnapshotId {
     }
 }
 
-/// One file of a snapshot: rows of one family, in key order.
+/// One file of a snapshot: rows of one column family, in key order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotFile {
-    /// The family of its rows.
+    /// The column family of its rows.
     pub family: Family,
     /// How many rows it has.
     pub rows: u64,
@@ -93,7 +93,7 @@ impl SnapshotManifest {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    /// The manifest's bytes.
+    /// Encodes the manifest.
     pub fn encode(&self) -> Vec<u8> {
         let row = self.row.encode();
         assert!(self.files.len() <= FILES_MAX, "a snapshot has a bounded number of files");
@@ -117,8 +117,8 @@ impl SnapshotManifest {
         bytes
     }
 
-    /// Reads a manifest. Errors on an unknown version or family, a length or count over its limit, or
-    /// bytes left over.
+    /// Decodes a manifest. Fails on an unknown version or column family, a length or count over its limit, or trailing
+    /// bytes.
     pub fn decode(bytes: &[u8]) -> Result<SnapshotManifest, DecodeError> {
         if bytes.len() > MANIFEST_BYTES_MAX {
             let (field, len, max) = ("snapshot manifest", bytes.len(), MANIFEST_BYTES_MAX);
@@ -127,10 +127,10 @@ impl SnapshotManifest {
         let mut reader = Reader::versioned(bytes, VERSION, "snapshot manifest version")?;
         let id = SnapshotId(reader.array("snapshot id")?);
         let cluster = ClusterId(reader.array("cluster id")?);
-        let shard = ShardId(reader.u64("group")?);
+        let shard = ShardId(reader.u64("shard")?);
         let replica_id = ReplicaId(reader.u64("sender replica ID")?);
         let sender = Replica { replica_id, node: NodeId(reader.u64("sender node")?) };
-        let row = ShardRow::decode(reader.bytes_u32("group row", SHARD_ROW_BYTES_MAX)?)?;
+        let row = ShardRow::decode(reader.bytes_u32("shard row", SHARD_ROW_BYTES_MAX)?)?;
         let count = reader.u32("snapshot files")? as usize;
         let limits = (FILES_MAX, FILE_LEN);
         let files = reader.list("snapshot files", count, limits, SnapshotFile::read)?;
@@ -196,14 +196,14 @@ mod tests {
     }
 
     #[test]
-    fn manifests_round_trip_and_every_cut_is_refused() {
+    fn manifest_round_trips_and_rejects_truncation() {
         let bytes = manifest().encode();
         strict(&manifest(), &bytes, SnapshotManifest::decode);
         assert_eq!(manifest().bytes(), 365);
     }
 
     #[test]
-    fn counts_lengths_and_families_are_checked_before_they_are_used() {
+    fn manifest_validates_counts_lengths_and_column_families() {
         let bytes = manifest().encode();
         let lines_at = bytes.len() - 2 * FILE_LEN;
         let change = |at: usize, new: &[u8]| {

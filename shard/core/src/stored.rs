@@ -1,6 +1,6 @@
 //! Typed reads of a vault's stored rows: its blocks and the keys that they changed, its block log, its state tree.
 //!
-//! Owns the faults of rows that are missing or malformed. Must never write, nor keep what it has read.
+//! Missing or malformed rows are reported as corruption. Nothing is written or cached here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ pub(crate) fn stored_header_bytes(
     height: u64,
 ) -> Result<[u8; HEADER_LEN], ReadFault> {
     let value = view.get(Family::Blocks, &block_header_key(vault, height))?;
-    let missing = ReadFault::Corrupt { what: "a block header is missing or has another length" };
+    let missing = ReadFault::Corrupt { what: "block header is missing or has the wrong length" };
     value.and_then(|value| value.try_into().ok()).ok_or(missing)
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn stored_header(
     vault: VaultRef,
     height: u64,
 ) -> Result<BlockHeader, ReadFault> {
-    let corrupt = |_| ReadFault::Corrupt { what: "a block header is malformed" };
+    let corrupt = |_| ReadFault::Corrupt { what: "malformed block header" };
     BlockHeader::decode(&stored_header_bytes(view, vault, height)?).map_err(corrupt)
 }
 
@@ -46,12 +46,12 @@ pub(crate) fn stored_body(
     height: u64,
 ) -> Result<Vec<u8>, ReadFault> {
     let value = view.get(Family::Blocks, &block_body_key(vault, height))?;
-    value.ok_or(ReadFault::Corrupt { what: "a block body is missing" })
+    value.ok_or(ReadFault::Corrupt { what: "block body is missing" })
 }
 
 /// The transactions in a body.
 pub(crate) fn stored_transactions(body: &[u8]) -> Result<Vec<Transaction>, ReadFault> {
-    let corrupt = |_| ReadFault::Corrupt { what: "a block body is malformed" };
+    let corrupt = |_| ReadFault::Corrupt { what: "malformed block body" };
     let transactions = decode_body(body).map_err(corrupt)?;
     transactions.into_iter().map(|bytes| Transaction::decode(bytes).map_err(corrupt)).collect()
 }
@@ -135,7 +135,7 @@ impl LogNodes for StoredLog<'_> {
         }
         let key = block_log_node_key(self.vault, LogNodeRow { level, index });
         let node = self.view.get(Family::Blocks, &key)?;
-        let missing = ReadFault::Corrupt { what: "a block-log node is missing" };
+        let missing = ReadFault::Corrupt { what: "block log node is missing" };
         node.and_then(|bytes| Digest::from_slice(&bytes)).ok_or(missing)
     }
 }
@@ -218,7 +218,7 @@ impl Anchors<'_> {
 }
 
 fn decode_anchor(key: &[u8], value: &[u8]) -> Result<TreeAnchor, ReadFault> {
-    let corrupt = ReadFault::Corrupt { what: "an anchor of the state tree is malformed" };
+    let corrupt = ReadFault::Corrupt { what: "malformed state tree anchor" };
     let anchor = TreeAnchor::decode(value).map_err(|_| corrupt.clone())?;
     match split_tree_key(key) {
         Some(TreeRow::Anchor { height }) if height == anchor.height => Ok(anchor),
@@ -241,7 +241,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_nearest_anchors_are_found(
+        fn anchor_search_finds_nearest_anchors(
             heights in prop::collection::btree_set(1..4000u64, 1..20),
             asked in prop::collection::vec(0..4200u64, 40),
         ) {
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn an_anchor_under_another_height_is_corrupt() {
+    fn anchor_with_mismatched_height_is_corrupt() {
         let mut machine = Machine::new();
         let (family, key) = (Family::Tree, tree_anchor_key(vault(), 3));
         machine.rows.write([RowWrite { family, key, value: Some(anchor(4).encode()) }]);

@@ -1,8 +1,8 @@
-//! What every encoding must be: strict, and never another. Golden vectors are kept as hex in `vectors/*.json`.
+//! Test helpers that check that encodings are strict and stable.
 //!
-//! Owns the comparison with the files. `UPDATE_VECTORS=1` rewrites them, for a new encoding.
+//! Golden vectors are kept as hex in `vectors/*.json`. Set `UPDATE_VECTORS=1` to rewrite them after adding an encoding.
 
-#![expect(clippy::disallowed_methods, reason = "writing vectors anew needs their files")]
+#![expect(clippy::disallowed_methods, reason = "updating the vectors writes files")]
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -10,7 +10,7 @@ use std::path::Path;
 
 use ledger_proof::encoding::DecodeError;
 
-/// Checks that a value decodes to itself, and that truncated and longer encodings are refused.
+/// Checks that a value round-trips, and that truncated and extended encodings are rejected.
 #[track_caller]
 pub(crate) fn strict<T: PartialEq + Debug>(
     value: &T,

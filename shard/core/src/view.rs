@@ -1,6 +1,6 @@
-//! How the state machine reads rows, and how it requests writes.
+//! The storage interface of the I/O-free core: consistent read views and row writes.
 //!
-//! Owns the narrow interface between pure code and the store. Must never know what the store is.
+//! The core depends only on this interface, so it runs on RocksDB in production and on in-memory rows in the simulator.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +14,9 @@ pub use crate::rows::{Family, VAULT_FAMILIES};
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum QueryError {
-    #[error("the vault is unknown")]
+    #[error("unknown vault")]
     UnknownVault,
-    #[error("the height is not available; heights {floor} to {tip} are")]
+    #[error("height is not available; the available range is {floor} to {tip}")]
     HeightUnavailable { floor: u64, tip: u64 },
     #[error(
         "more than {keys_max} keys changed between height {height} and the nearest stored tree"
@@ -27,12 +27,12 @@ pub enum QueryError {
     Fault(#[from] ReadFault),
 }
 
-/// One consistent view of the rows. A fault is fatal to the replica that encounters it, and never a reply.
+/// A consistent view of the rows. A read error is fatal to the replica, and is never returned as a command result.
 pub trait StateView: Sync {
     /// The row's value, if the row is there.
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, ReadFault>;
 
-    /// The values of several rows of one family, in the order of the keys.
+    /// Returns the values of several rows of one column family, in the order of the keys.
     fn multi_get(
         &self,
         family: Family,
@@ -69,7 +69,7 @@ pub(crate) fn try_scan(
 /// A row to write: put if it has a value, delete otherwise.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RowWrite {
-    /// The family.
+    /// The column family.
     pub family: Family,
     /// The row's key.
     pub key: Vec<u8>,
@@ -134,11 +134,11 @@ impl StateView for MemoryRows {
     }
 }
 
-/// Rows of which one cannot be read.
+/// A view in which one row is unreadable.
 #[cfg(test)]
 pub(crate) struct DamagedRows {
     pub rows: MemoryRows,
-    /// The key of the damaged one.
+    /// The key of the unreadable row.
     pub damaged: Vec<u8>,
 }
 

@@ -527,7 +527,7 @@ fn collect(
     let (mut current, mut passed, mut next) = (Vec::new(), 0, None);
     let spent = list.visit_from(from, &mut |key, _, _| {
         let (resource, ..) = StateKey::as_relationship(key)
-            .ok_or(ReadFault::Corrupt { what: "a relationship's state key is malformed" })?;
+            .ok_or(ReadFault::Corrupt { what: "malformed relationship state key" })?;
         let resource_key = &key[..1 + resource.len()];
         if resource_key == current {
             passed += 1;

@@ -1,7 +1,8 @@
-//! State trees of earlier heights: opened at the nearest anchor and replayed to the height; and a cache of them.
+//! Historical state trees, and an LRU cache of them.
 //!
-//! Owns which anchor is used for a height, how much the replay may cost, and which trees are evicted. Must never keep a
-//! view, answer below a vault's floor, or hold more trees than the cache's budget.
+//! The tree of an earlier height is opened at the anchor with the fewest changed keys and replayed to that height,
+//! within a cost limit. A tree keeps no view of the store and never serves a height below the vault's history floor.
+//! The cache stays within its memory budget.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +28,7 @@ pub struct PastTree {
     vault: VaultRef,
     height: u64,
     keys_max: usize,
-    /// `None` after a fault, until the tree is opened again.
+    /// `None` after a read error, until the tree is reopened.
     tree: Option<StateTree>,
 }
 
@@ -56,7 +57,7 @@ impl PastTree {
         self.height
     }
 
-    /// Bytes of memory.
+    /// Memory used, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.tree.as_ref().map_or(0, StateTree::memory_bytes)
     }
@@ -90,8 +91,8 @@ impl PastTree {
         self.on_tree(view, |state, tree| state.prove_list(tree, request, sizes))
     }
 
-    /// Runs `work` on the tree. A fault of a tree that was opened from another view may be caused by that view, so it
-    /// counts only if a tree opened from this one has it too.
+    /// Runs `work` on the tree. If the tree was opened from another view, a read error may be due to that view, so the
+    /// tree is reopened from this one and `work` is retried.
     fn on_tree<T>(
         &mut self,
         view: &dyn StateView,
@@ -105,7 +106,7 @@ impl PastTree {
             let header = stored_header(view, vault, height)?;
             let done = match tree.root() == header.state_root {
                 true => work(&state, &mut tree),
-                false => Err(ReadFault::Corrupt { what: "the tree is of another history" }.into()),
+                false => Err(ReadFault::Corrupt { what: "cached state tree belongs to a different history" }.into()),
             };
             if !matches!(done, Err(QueryError::Fault(_))) {
                 self.tree = Some(tree);
@@ -132,7 +133,7 @@ fn open_tree(state: &StateAt<'_>, keys_max: usize) -> Result<StateTree, QueryErr
     }
     let header = stored_header(view, vault, height)?;
     if (tree.root(), tree.leaf_count()) != (header.state_root, header.state_keys) {
-        let what = "the state tree of a height has another root than its header";
+        let what = "historical state tree root does not match its block header";
         return Err(ReadFault::Corrupt { what }.into());
     }
     Ok(tree)
@@ -205,7 +206,7 @@ struct CacheEntry {
     bytes: usize,
 }
 
-/// Past trees by vault and height. The owner locks it: a tree is taken out, used without the lock, and put back.
+/// LRU cache of historical trees by vault and height. Its owner locks it only to take a tree out and to put it back.
 pub struct PastTrees {
     trees: BTreeMap<(VaultRef, u64), CacheEntry>,
     by_use: BTreeMap<u64, (VaultRef, u64)>,
@@ -226,7 +227,7 @@ impl PastTrees {
         self.bytes
     }
 
-    /// Takes a tree out; `None` if it is not here.
+    /// Removes a tree from the cache and returns it, or `None` on a cache miss.
     pub fn take(&mut self, vault: VaultRef, height: u64) -> Option<PastTree> {
         let kept = self.trees.remove(&(vault, height))?;
         let used = self.by_use.remove(&kept.used);
@@ -246,7 +247,7 @@ impl PastTrees {
             return;
         }
         while self.bytes + bytes > self.bytes_max {
-            let (_, oldest) = self.by_use.pop_first().expect("what takes bytes is kept");
+            let (_, oldest) = self.by_use.pop_first().expect("a cache that uses bytes has entries");
             let dropped = self.trees.remove(&oldest).expect("both maps name the same trees");
             self.bytes -= dropped.bytes;
         }

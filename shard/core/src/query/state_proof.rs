@@ -1,7 +1,6 @@
-//! Proofs of the state after a block: header, its place in the block log, keys and lists.
+//! State proofs for a block: its header, its inclusion in the block log, and Merkle proofs of keys and lists.
 //!
-//! Owns how these parts are built from rows and a state tree, at the tip and at earlier heights alike. Must never
-//! verify them: the caller does.
+//! Proofs are built the same way at the tip and at earlier heights. Verifying them is up to the caller.
 
 use std::ops::ControlFlow;
 
@@ -18,7 +17,7 @@ use crate::rows::{RECORD_LEN, VaultRow, tree_page_key};
 use crate::stored::{StoredLog, stored_header_bytes};
 use crate::view::{Family, StateView};
 
-/// What the state after a block holds, and the block's place in the block log.
+/// A proof of keys in the state after a block, and of the block's inclusion in the block log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct StateProof {
@@ -37,7 +36,7 @@ pub struct StateProof {
     pub keys: Vec<ProvedKey>,
 }
 
-/// What a state holds for one key.
+/// The proof and value of one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProvedKey {
     /// The proof of presence or absence.
@@ -147,7 +146,7 @@ impl<'a> StateAt<'a> {
             let record = found.as_ref().map(|version| version.record.encode());
             let is_present = proof.leaf_key == key.as_bytes();
             if record != is_present.then_some(proof.record) {
-                let what = "the rows of a height and its state tree disagree about a key";
+                let what = "stored record of a key does not match the state tree";
                 return Err(ReadFault::Corrupt { what });
             }
             let value = found.map(|version| values.value(key.as_bytes(), version)).transpose()?;
@@ -176,7 +175,7 @@ impl<'a> StateAt<'a> {
             ListProof::Page(proof) => proof.leaves.len(),
         };
         if leaves > values.len() {
-            let what = "a list has more leaves than the rows show";
+            let what = "list proof has more leaves than there are stored rows";
             return Err(ReadFault::Corrupt { what }.into());
         }
         values.truncate(leaves);
@@ -257,7 +256,7 @@ impl TreeStore for StateAt<'_> {
     }
 
     fn record(&self, key: &[u8]) -> Result<Option<[u8; RECORD_LEN]>, ReadFault> {
-        let what = "a key of the state tree is too long";
+        let what = "state tree key is too long";
         let key = StateKey::from_bytes(key).ok_or(ReadFault::Corrupt { what })?;
         let found = self.find(&key)?;
         Ok(found.map(|version| version.record.encode()))

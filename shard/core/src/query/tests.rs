@@ -46,7 +46,7 @@ fn whole<T>(limits: PageLimits<'static>, page: impl Fn(PageLimits<'_>) -> Page<T
             None => return items,
         }
     }
-    panic!("a list goes round in circles after {after:?}")
+    panic!("pagination does not terminate after {after:?}")
 }
 
 fn resource_query(resource_type: &str, at_height: Option<u64>) -> ResourceQuery<'_> {
@@ -86,7 +86,7 @@ impl StateView for CountedRows<'_> {
 }
 
 #[test]
-fn a_list_of_resources_steps_over_their_relationships() {
+fn resource_list_seeks_past_relationships() {
     const SUBJECTS: usize = 2_000;
     let mut machine = Machine::new();
     let mut names = ["a", "a b", "a.1", "a:b", "z"].map(|name| format!("doc:{name}"));
@@ -113,7 +113,7 @@ fn a_list_of_resources_steps_over_their_relationships() {
 }
 
 #[test]
-fn a_page_ends_at_its_bytes_and_the_next_goes_on() {
+fn page_ends_at_byte_limit_and_next_page_continues() {
     let mut machine = Machine::new();
     let large = "x".repeat(1000);
     machine.commit(&[set("a", &large), set("b", &large), set("c", "1"), set("d", "1")]);
@@ -132,7 +132,7 @@ fn a_page_ends_at_its_bytes_and_the_next_goes_on() {
 }
 
 #[test]
-fn lists_larger_than_a_chunk_are_whole_at_an_earlier_height() {
+fn historical_list_is_complete_across_chunks() {
     let mut machine = Machine::new();
     let operations: Vec<Operation> =
         (0..3000).map(|number| set(&format!("k{number:04}"), "1")).collect();
@@ -156,7 +156,7 @@ fn lists_larger_than_a_chunk_are_whole_at_an_earlier_height() {
 }
 
 #[test]
-fn expired_entities_are_hidden_from_their_second_on() {
+fn expired_entities_are_hidden_from_their_expiry_time() {
     let mut machine = Machine::new();
     let until = START_S + 10;
     machine.commit(&[set_until("a", "1", until), set("b", "1")]);
@@ -178,7 +178,7 @@ fn expired_entities_are_hidden_from_their_second_on() {
 }
 
 #[test]
-fn blocks_and_errors() {
+fn block_queries_return_blocks_and_range_errors() {
     let mut machine = Machine::new();
     machine.commit(&[set("a", "1")]);
     let view = &machine.rows;
@@ -213,7 +213,7 @@ fn digests(bytes: &[u8]) -> Vec<Digest> {
 }
 
 #[test]
-fn tiles_hold_the_log_and_bundles_its_headers() {
+fn tiles_contain_log_hashes_and_bundles_contain_headers() {
     const BLOCKS: u64 = 258;
     let mut machine = Machine::new();
     for number in 0..BLOCKS {
@@ -248,7 +248,7 @@ fn tiles_hold_the_log_and_bundles_its_headers() {
 }
 
 #[test]
-fn a_relationship_exists_from_its_creation_to_its_deletion() {
+fn relationship_exists_from_creation_until_deletion() {
     let mut machine = Machine::new();
     let exists = |machine: &Machine, resource, subject| {
         let key = StateKey::by_resource(resource, "viewer", subject);

@@ -1,14 +1,14 @@
-//! The end of a running replica: it restarts from its rows, or its rows are about to be deleted.
+//! Replica shutdown, either to reopen it from its rows or before its rows are deleted.
 //!
-//! Owns when nothing of it is in progress any more. Must never end a replica while a log write, an installation, a
-//! fetch or an apply is unanswered: the answer needs the replica (I6), and the work may still change its rows.
+//! A replica shuts down only after all of its log writes, snapshot installations, fetches and applies have completed.
+//! Their completions need the replica (I6), and the work may still change its rows.
 
 use ledger_types::ReplicaId;
 
 use super::RaftReplica;
 use crate::effects::{Effects, Refusal, Reply, StoppedReplica};
 
-/// Why a replica ends as soon as no answer is outstanding. Until then it takes no messages and no requests.
+/// Why a replica is shutting down. While its outstanding I/O drains, it accepts no messages or requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Closing {
     /// Its state was replaced, or could not be: it starts again from its rows.
@@ -22,13 +22,13 @@ impl RaftReplica {
         self.replica_id
     }
 
-    /// Ends this replica for good.
+    /// Stops this replica permanently.
     pub(crate) fn stop(&mut self) {
         self.closing = Some(Closing::Stop);
     }
 
-    /// Refuses everything that waits for the replica, and reports its end once nothing is outstanding. True if it has
-    /// ended.
+    /// Rejects all waiting requests, and reports the shutdown once no I/O is outstanding. Returns true if the replica
+    /// has shut down.
     pub(super) fn close(&mut self, effects: &mut Effects) -> bool {
         let refusal = self.refusal_elsewhere();
         let refused = self.queue.drain(..);
@@ -53,7 +53,7 @@ impl RaftReplica {
         true
     }
 
-    /// True once no answer to this replica is outstanding.
+    /// True once the replica is shutting down and has no outstanding I/O.
     fn is_closed(&self) -> bool {
         let is_quiet = self.open_answers == 0;
         match self.closing {
@@ -63,7 +63,7 @@ impl RaftReplica {
         }
     }
 
-    /// Why a request is refused that another replica may serve.
+    /// The rejection for a request that another replica may be able to serve.
     pub(super) fn refusal_elsewhere(&self) -> Refusal {
         match self.is_stopping() {
             true => Refusal::NoReplica,
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_stops_once_its_disk_and_its_state_machine_are_quiet_and_sends_nothing() {
+    fn stop_waits_for_disk_and_apply_and_sends_nothing() {
         let (mut replica, second) = busy();
         replica.propose(Token(1), Vec::new(), 1_000);
         replica.read(Token(2), 1_000);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_machine_that_fails_meanwhile_is_not_waited_for() {
+    fn stop_does_not_wait_for_failed_state_machine() {
         let (mut replica, second) = busy();
         collected(&mut replica, RaftReplica::stop);
         assert!(durable(&mut replica, &second).stopped.is_empty());

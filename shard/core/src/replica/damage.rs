@@ -1,15 +1,15 @@
-//! A replica whose state on disk is damaged: what it can still do, and how its state is rebuilt.
+//! Repair of a replica whose state machine data is corrupt.
 //!
-//! Owns the repair. The log and the votes are intact, so the replica keeps voting and accepting entries, and no
-//! majority is lost; only its state machine is affected. It gives up leadership if another replica can lead, requests a
-//! snapshot from its leader with every heartbeat response, replaces only its state with it, and restarts from its rows,
-//! applying the entries after the snapshot from its own log. Must never touch the log or the hard state, and lead with a
-//! stopped state machine only until another replica has its entries.
+//! The log and the hard state are intact, so the replica keeps voting and accepting entries, and the shard keeps its
+//! quorum. The replica transfers leadership if another one can lead, and requests a snapshot with every heartbeat
+//! response. It replaces only its state with the snapshot, restarts from its rows, and applies the later entries from
+//! its own log. The repair never touches the log or the hard state. With a stopped state machine, the replica leads
+//! only until another one has its entries.
 //!
-//! A leader that can bring no healthy member up to date steps aside: see [`RaftReplica::step_aside_if_stuck`].
+//! A leader that cannot bring any healthy member up to date steps down: see [`RaftReplica::step_aside_if_stuck`].
 //!
-//! The request is sent in a field of raft's message that is unused in a heartbeat response, and the offer in one that
-//! is unused in a snapshot, so that raft ignores both.
+//! The request and the offer use fields of the raft-rs message that are unused in heartbeat responses and snapshots
+//! respectively, so raft-rs ignores both.
 
 use std::collections::BTreeSet;
 
@@ -26,12 +26,12 @@ use ledger_types::{NodeId, ReplicaId};
 /// Election timeouts without a leader after which a replica with a stopped state machine campaigns after all. It may be
 /// the only one with the newest entries: the others then wait for its vote, and it would never get theirs.
 const TIMEOUTS_ALONE: usize = 6;
-/// Election timeouts in which no healthy member gets any further before a damaged leader steps aside.
+/// Election timeouts without progress by any healthy member after which a corrupt leader steps down.
 const TIMEOUTS_STUCK: usize = 8;
-/// This time doubles whenever the replica steps aside, at most so often: the others may be no better.
+/// That timeout doubles each time the replica steps down, up to this many times, since the others may be no better.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// The state machine of a damaged replica.
+/// The status of a corrupt replica's state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Machine {
     /// It applies entries as long as it can: some rows cannot be read, but no entry has needed them yet.
@@ -49,13 +49,13 @@ pub(super) struct Damage {
     wanted: u64,
     /// Ticks beyond an election timeout without a leader.
     ticks_alone: usize,
-    /// Ticks as leader when another replica was last asked to lead.
+    /// The leader tick at which the last leadership transfer was attempted.
     asked_at: Option<u32>,
-    /// The term in which this replica leads, and the most that a healthy member had in it.
+    /// The term in which this replica leads, and the highest match index of a healthy member in that term.
     reached: (u64, u64),
-    /// Ticks since that has grown.
+    /// Ticks since that index last advanced.
     ticks_stuck: usize,
-    /// How often this replica has stepped aside.
+    /// Number of times this replica has stepped down.
     times_aside: u32,
 }
 
@@ -71,8 +71,8 @@ impl Damage {
         self.machine != Machine::Runs
     }
 
-    /// Counts a tick as leader. True if no healthy member has got any further for so long that another replica should
-    /// try.
+    /// Counts a leader tick. Returns true if no healthy member has made progress for so long that another replica
+    /// should lead.
     fn is_stuck(&mut self, reached: (u64, u64), election_ticks: usize) -> bool {
         if reached > self.reached {
             (self.reached, self.ticks_stuck) = (reached, 0);
@@ -87,7 +87,7 @@ impl Damage {
 impl RaftReplica {
     /// Rows of the state cannot be read, or the next entry cannot be applied.
     pub(crate) fn damaged(&mut self, is_stopped: bool) {
-        // One that was to apply a few more entries before the repair may fail at them.
+        // A state machine that was draining before the repair may still fail on its last entries.
         let is_known =
             self.damage.is_some_and(|one| one.machine == Machine::Stopped || !is_stopped);
         if is_known || self.closing == Some(Closing::Reopen) {
@@ -105,18 +105,18 @@ impl RaftReplica {
         }
         self.is_status_due = true;
         self.keep_election_timeout();
-        // At once, and then every few ticks.
+        // Try to transfer leadership immediately, and then every few ticks.
         self.ticks_leading = 0;
         self.transfer_leadership_if_damaged();
     }
 
-    /// True for a replica that campaigns only if nobody else leads for a while: its state machine is stopped, or it could
-    /// not help the others as leader.
+    /// True if the replica campaigns only after a long time without a leader: its state machine is stopped, or it
+    /// failed to catch up the others as leader.
     pub(super) fn leaves_lead_to_others(&self) -> bool {
         self.is_machine_stopped() || self.damage.is_some_and(|damage| damage.times_aside > 0)
     }
 
-    /// True once the state machine has answered everything that it was given.
+    /// True once the state machine has processed every entry that it was given.
     pub(super) fn is_machine_idle(&self) -> bool {
         match self.damage.map(|damage| damage.machine) {
             None | Some(Machine::Runs) => self.applied == self.apply_sent,
@@ -128,7 +128,7 @@ impl RaftReplica {
     /// Marks committed entries that the state machine does not get as applied in raft and the cache: the new state will
     /// include them, or they are read from the log again.
     pub(super) fn pass_over(&mut self) {
-        assert!(self.is_machine_stopped(), "a state machine that runs gets every entry");
+        assert!(self.is_machine_stopped(), "entries are skipped only while the state machine is stopped");
         self.raw.advance_apply_to(self.apply_sent);
         self.raw.mut_store().cache.applied_to(self.apply_sent);
     }
@@ -143,14 +143,14 @@ impl RaftReplica {
         2 * self.config.election_ticks - 1
     }
 
-    /// Called before raft's tick: a replica that leaves the lead to others waits for one of them. The time since its
-    /// leader's last message keeps counting until it may vote for another.
+    /// Called before the raft-rs tick: holds back the election timer of a replica that should let others lead. The
+    /// timer still runs until the replica may vote for another candidate.
     pub(super) fn keep_from_campaigning(&mut self) {
         let (timeout, elapsed) = (self.config.election_ticks, self.raw.raft.election_elapsed);
         let waits_for_others = self.leaves_lead_to_others()
             && self.damage.as_mut().is_some_and(|damage| {
                 damage.ticks_alone = if elapsed < timeout { 0 } else { damage.ticks_alone + 1 };
-                // One that stepped aside is the last to try again.
+                // A replica that stepped down is the last to campaign again.
                 let timeouts = TIMEOUTS_ALONE * if damage.times_aside > 0 { 2 } else { 1 };
                 damage.ticks_alone < timeouts * timeout
             });
@@ -178,8 +178,8 @@ impl RaftReplica {
     /// replica stays the leader: the others could do no better.
     pub(super) fn transfer_leadership_if_damaged(&mut self) -> bool {
         let raft = &self.raw.raft;
-        // Not at fixed ticks: raft forgets who is active every election timeout, and after a transfer that failed this
-        // could be right before each of them.
+        // Not at fixed ticks: raft-rs resets its activity flags every election timeout, and after a failed transfer
+        // that could happen right before each attempt.
         let pause = self.config.spread_ticks.clamp(1, 10);
         let asked_at = self.damage.and_then(|damage| damage.asked_at);
         let is_time =
@@ -196,8 +196,8 @@ impl RaftReplica {
         false
     }
 
-    /// For a leader: of the other voters that answered lately and whose state is damaged or not, the one with the longest
-    /// log; those on `excluded` nodes do not count. Returns what it has, and its ID.
+    /// For a leader: returns the match index and ID of the most up-to-date recently active voter, among those whose
+    /// corruption status equals `is_sick`. Ignores this replica and voters on `excluded` nodes.
     fn best_voter(&self, is_sick: bool, excluded: &BTreeSet<NodeId>) -> Option<(u64, u64)> {
         let prs = self.raw.raft.prs();
         let voters = prs.conf().voters();
@@ -211,19 +211,19 @@ impl RaftReplica {
         others.map(|(id, progress)| (progress.matched, *id)).max()
     }
 
-    /// Called in every tick of a leader with a damaged state. It steps aside if no healthy member gets any further under
-    /// it: they lack entries that its log does not have or cannot read, and it cannot provide a snapshot. Another replica
-    /// with a damaged state has these entries. It leads until a healthy one has them too, which then repairs both. One on
-    /// a full disk takes none from anybody, so it is no reason. True if this replica leads no more.
+    /// Called on every tick of a leader with a corrupt state. Steps down if no healthy member makes progress: they lack
+    /// entries that its log no longer has or cannot read, and it cannot provide a snapshot. Another corrupt replica
+    /// that has these entries can lead until a healthy one has them too, which then repairs both. Members on full disks
+    /// are ignored, since they accept entries from no leader. Returns true if this replica stepped down.
     pub(super) fn step_aside_if_stuck(&mut self, full_nodes: &BTreeSet<NodeId>) -> bool {
-        // Right after raft has forgotten who is active, there are none.
+        // Right after raft-rs resets its activity flags, there are none.
         let healthy = self.best_voter(false, full_nodes);
         let sick = self.best_voter(true, &BTreeSet::new());
         let (Some((healthy, _)), Some((sick, _))) = (healthy, sick) else { return false };
         let (term, election_ticks) = (self.raw.raft.term, self.config.election_ticks);
         let Some(damage) = &mut self.damage else { return false };
         if sick <= healthy {
-            // It can lead, and is asked to.
+            // The healthy voter can lead, and leadership is transferred to it instead.
             damage.ticks_stuck = 0;
             return false;
         }
@@ -237,7 +237,7 @@ impl RaftReplica {
         true
     }
 
-    /// For a leader: true if a member reported that its state is damaged.
+    /// For a leader: true if the member reported that its state is corrupt.
     pub(super) fn is_sick(&self, id: u64) -> bool {
         self.raw.store().offers.borrow().is_repair(id)
     }
@@ -251,11 +251,11 @@ impl RaftReplica {
         }
     }
 
-    /// For a leader: every response to a heartbeat says whether the member's state is damaged.
+    /// For a leader: processes the corruption report that every heartbeat response carries.
     pub(super) fn hear_of_damage(&mut self, message: &Message) {
         if self.raw.raft.state == StateRole::Leader {
             if message.request_snapshot > 0 && self.raw.raft.lead_transferee == Some(message.from) {
-                // It does not take the lead, and writes would wait for it until an election timeout has passed.
+                // The transferee will not campaign, and writes would be blocked for an election timeout.
                 self.raw.raft.abort_leader_transfer();
             }
             let progress = self.raw.raft.prs().get(message.from);
@@ -268,7 +268,7 @@ impl RaftReplica {
         }
     }
 
-    /// For a leader: offers members with a damaged state the snapshots that are ready for them.
+    /// For a leader: offers corrupt members the snapshots that are ready for them.
     pub(super) fn offer_repairs(&mut self, effects: &mut Effects) {
         let ready = self.raw.store().offers.borrow_mut().take_repairs();
         for (to, manifest) in ready {
@@ -296,8 +296,8 @@ impl RaftReplica {
         self.is_status_due = true;
     }
 
-    /// Replaces the state with a verified snapshot, once the log here is committed up to it and the state machine has
-    /// applied everything it was given.
+    /// Replaces the state with a verified snapshot, once the local log is committed up to it and the state machine has
+    /// drained.
     pub(super) fn repair_if_idle(&mut self, effects: &mut Effects) {
         let (Some(incoming), Some(damage)) = (&mut self.incoming, &mut self.damage) else { return };
         let manifest = &incoming.manifest;
@@ -330,7 +330,7 @@ impl RaftReplica {
     pub(crate) fn repaired(&mut self, is_done: bool) {
         assert!(
             self.incoming.as_ref().is_some_and(|one| one.phase == Phase::Repairing),
-            "a repair ends once"
+            "no repair is in progress"
         );
         self.open_answers -= 1;
         if is_done {

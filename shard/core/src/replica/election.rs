@@ -1,6 +1,6 @@
-//! When a replica starts an election, which voter is preferred as leader, and what ends with a leader.
+//! Elections and leadership: election timeouts, the preferred leader, leadership transfers and leader changes.
 //!
-//! Owns the random election timeouts, drawn from the seeded source. Must never use another source of randomness.
+//! Election timeouts are randomized from the replica's seeded generator only, which keeps the simulation deterministic.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,11 +18,11 @@ use crate::leadership_transfers::successor;
 const CATCHING_UP_ENTRIES: u64 = 256;
 
 impl RaftReplica {
-    /// Sets which voter should lead; `None` to leave it to the shard's number.
+    /// Sets the preferred leader. With `None` it is derived from the shard ID.
     pub(crate) fn prefer_leader(&mut self, preferred: Option<ReplicaId>) {
         if self.preferred_leader != preferred {
             self.preferred_leader = preferred;
-            // Only the voter that was preferred before gave the lead back.
+            // The backoff applied only to the previously preferred voter.
             self.preference_rest = PreferenceRest::default();
             self.draw_election_timeout();
             self.keep_election_timeout();
@@ -70,7 +70,7 @@ impl RaftReplica {
         }
     }
 
-    /// Counts the ticks without a leader. True if the leader has just become silent.
+    /// Counts the ticks without a leader. Returns true if the leader has just become unresponsive.
     pub(super) fn tick_leaderless(&mut self) -> bool {
         let was_silent = self.is_leader_silent();
         self.ticks_leaderless = match self.raw.raft.state {
@@ -80,8 +80,8 @@ impl RaftReplica {
         self.is_leader_silent() && !was_silent
     }
 
-    /// True if no leader was heard from for longer than any election timeout. raft forgets a leader only by campaigning,
-    /// which learners, removed replicas and damaged ones do not do.
+    /// True if no leader message has arrived for longer than any election timeout. raft-rs clears its leader only by
+    /// campaigning, which learners, removed replicas and corrupt replicas do not do.
     pub(super) fn is_leader_silent(&self) -> bool {
         self.raw.raft.state != StateRole::Leader
             && self.ticks_leaderless > self.longest_election_timeout()
@@ -96,7 +96,7 @@ impl RaftReplica {
         self.incoming.is_some() || (is_follower && (is_behind || self.is_past_log()))
     }
 
-    /// True if a replica has no state or a damaged one, or if its leader's log is truncated beyond its own.
+    /// True if the replica's state is missing or corrupt, or if its leader has truncated the entries that it needs.
     pub(super) fn needs_snapshot(&self) -> bool {
         let is_follower = self.raw.raft.state == StateRole::Follower;
         let lacks_state = self.applied == 0 || self.damage.is_some();
@@ -108,7 +108,7 @@ impl RaftReplica {
         self.raw.raft.raft_log.last_index() < self.leader_log_floor
     }
 
-    /// Committed entries that are not applied here, as far as a leader has reported since the start.
+    /// Number of committed entries not yet applied locally, based on what leaders have reported since startup.
     pub(super) fn behind(&self) -> Option<u64> {
         let committed = match self.raw.raft.state {
             StateRole::Leader => Some(self.raw.raft.raft_log.committed),
@@ -119,7 +119,8 @@ impl RaftReplica {
 
     /// A leader that is not the preferred one transfers leadership once that one is up to date. True if it does.
     fn transfer_to_preferred(&mut self, lagging_nodes: &BTreeSet<NodeId>) -> bool {
-        // For as long as raft remembers who is active: at a single tick it could have just forgotten it, every time.
+        // Try for a whole election timeout: at any single tick, raft-rs might always have just reset its activity
+        // flags.
         let window = u32::try_from(self.config.election_ticks).unwrap_or(u32::MAX);
         let is_time = is_time_to_transfer(self.ticks_leading, self.config.spread_ticks, window)
             && self.preference_rest.is_over(self.config.spread_ticks);
@@ -129,7 +130,7 @@ impl RaftReplica {
         let preferred = self.preferred().filter(|one| *one != self.replica_id.0);
         let Some(preferred) = preferred else { return false };
         if !self.conf_state().voters_outgoing.is_empty() {
-            // The preferred voter may be one that leaves.
+            // The preferred voter may be one that is being removed.
             return false;
         }
         let commit = self.raw.raft.raft_log.committed;
@@ -145,7 +146,7 @@ impl RaftReplica {
     }
 
     /// Starts an election if no leader is known, once per start: a request needs this shard, which may be hibernated on
-    /// every node. Others that have a leader refuse in the pre-vote. Waits for the end of the vote embargo.
+    /// every node. Peers that have a leader reject the pre-vote. Waits for the end of the vote embargo.
     pub(crate) fn campaign(&mut self, now_ms: u64) {
         let knows_leader = self.raw.raft.leader_id != raft::INVALID_ID;
         // raft itself would let a learner campaign, and at once elect a replica that knows of no voters.
@@ -156,14 +157,14 @@ impl RaftReplica {
                 return;
             }
             self.has_campaigned = true;
-            // Refused while a membership change is committed but not applied; then the election timeout starts it.
+            // Rejected while a membership change is committed but not applied; the election timeout then starts it.
             let _ = self.raw.campaign();
             self.keep_election_timeout();
         }
     }
 
-    /// Transfers leadership to another voter, if this replica leads. One with a damaged state would give it back at
-    /// once, and is repaired only while another one leads.
+    /// Transfers leadership to another voter, if this replica leads. Skips a corrupt voter, which would transfer it
+    /// back immediately and can only be repaired while another replica leads.
     pub(crate) fn transfer(&mut self, to: ReplicaId) {
         let is_leader = self.raw.raft.state == StateRole::Leader;
         if is_leader && to != self.replica_id && !self.is_sick(to.0) {
@@ -175,8 +176,8 @@ impl RaftReplica {
         }
     }
 
-    /// Transfers leadership to another voter, if this replica leads. Those on `lagging_nodes` should not lead and are
-    /// asked only if no other one answers.
+    /// Transfers leadership to another voter, if this replica leads. Voters on `lagging_nodes` are chosen only if no
+    /// other one responds.
     pub(crate) fn give_up_lead(&mut self, attempt: usize, lagging_nodes: &BTreeSet<NodeId>) {
         let mut others = self.voters();
         others.retain(|id| *id != self.replica_id.0 && !self.is_sick(*id));
@@ -185,7 +186,7 @@ impl RaftReplica {
         let answers = |id: &u64| self.raw.raft.prs().get(*id).is_some_and(|one| one.recent_active);
         let (lagging, eligible): (Vec<u64>, Vec<u64>) =
             others.iter().partition(|id| is_lagging(id));
-        // Raft forgets everybody's answers now and then: that nobody answers says nothing.
+        // raft-rs periodically resets its activity flags, so having no active voter is inconclusive.
         let is_only_hope = !eligible.iter().any(answers) && lagging.iter().any(answers);
         if !eligible.is_empty() && !is_only_hope {
             others = eligible;
@@ -195,7 +196,7 @@ impl RaftReplica {
         }
     }
 
-    /// Role, term or leader changed: requests to the old leader are ended or repeated.
+    /// Handles a change of role, term or leader: requests that waited for the old leader are failed or retried.
     pub(super) fn leave_view(&mut self, view: (Role, u64, Option<NodeId>), effects: &mut Effects) {
         let was_leader = self.reported.0 == Role::Leader;
         if was_leader && (view.0 != Role::Leader || view.1 != self.reported.1) {
@@ -219,9 +220,9 @@ impl RaftReplica {
         self.reported = view;
     }
 
-    /// raft draws election timeouts from the thread's generator and compares them only in a tick. This replaces its
-    /// timeout with a seeded one, which changes with term, role or leader. It must follow every event but one that finds
-    /// and leaves a leader: raft does not look at the timeout of leaders.
+    /// Replaces the election timeout of raft-rs with a seeded one, which is regenerated when term, role or leader
+    /// change. raft-rs takes its timeouts from the thread's random generator, and reads them only in a tick. Must be
+    /// called after every event, unless the replica leads both before and after it: a leader's timeout is unused.
     pub(super) fn keep_election_timeout(&mut self) {
         let raft = &self.raw.raft;
         let seen = (raft.term, raft.state, raft.leader_id);
@@ -296,7 +297,7 @@ mod tests {
     use crate::replica::tests::{report, table};
 
     #[test]
-    fn learner_stops_reporting_a_silent_leader() {
+    fn learner_stops_reporting_unresponsive_leader() {
         let mut boot = ReplicaBoot::new_shard(ShardId(1), ReplicaId(1), table(1..=3));
         (boot.conf_state.voters, boot.conf_state.learners) = (vec![2, 3], vec![1]);
         let mut learner = RaftReplica::new(boot, &CoreConfig::default());

@@ -1,7 +1,7 @@
-//! Entries of the log that are only on disk.
+//! Asynchronous fetches of log entries that are only on disk.
 //!
-//! Owns how they are fetched, and what happens if they cannot be read: the log then starts after the last applied entry,
-//! unless the replica's state is damaged too. Must never drop an entry that is not applied.
+//! If the entries are unreadable, the log is truncated to the applied index, unless the replica's state is corrupt too.
+//! Unapplied entries are never dropped.
 
 use super::RaftReplica;
 use super::storage::WantedRange;
@@ -23,8 +23,8 @@ impl RaftReplica {
         }
     }
 
-    /// Entries arrived from disk: raft retries what it wanted to send. If the log has lost the first one, without a read
-    /// error, it is like one that cannot be read: only this replica is affected.
+    /// Delivers entries read from disk, so that raft-rs retries its send. A missing first entry is treated like a read
+    /// error, which affects only this replica.
     pub(crate) fn fetched(&mut self, low: u64, entries: Vec<LogEntry>, effects: &mut Effects) {
         let is_gone = low < self.raw.store().cache.first_index();
         if entries.is_empty() && !is_gone {
@@ -39,10 +39,10 @@ impl RaftReplica {
         self.raw.mut_store().cache.drop_fetched();
     }
 
-    /// Rows of the log cannot be read. All applied entries are in the state, so the log now starts after them, and a
-    /// member that needs them gets a snapshot. A log that starts there already has other rows: its bounds and the hard
-    /// state. They are written again, because an idle shard would not do that, and without them the next start costs the
-    /// replica its vote.
+    /// Handles unreadable log rows by truncating the log to the applied index. Applied entries are in the state, and a
+    /// member that needs them gets a snapshot. If the log already starts there, the corruption is in its bounds or hard
+    /// state. These are rewritten, because an idle shard would not rewrite them, and without them the replica could not
+    /// vote after its next start.
     pub(crate) fn log_damaged(&mut self, effects: &mut Effects) {
         let (begins, index) = (self.raw.store().cache.first_index() - 1, self.applied);
         if index < begins || self.damage.is_some() || self.stands_still() {
@@ -67,7 +67,7 @@ impl RaftReplica {
         if low < self.raw.store().cache.first_index() {
             return self.fetched(low, Vec::new(), effects);
         }
-        // The log of a damaged replica stays as it is. Another leader will have the entries.
+        // The log of a corrupt replica is not truncated. Another leader will have the entries.
         self.open_answers -= 1;
         self.raw.mut_store().cache.hold_fetched(low, Vec::new());
         self.raw.store().contexts.borrow_mut().remove(&low);

@@ -1,14 +1,15 @@
-//! What a replica takes in: messages of other replicas, and requests that wait to be proposed.
+//! Replica input: validation of peer messages, and batching and throttling of proposals.
 //!
-//! Owns the checks before Raft sees a message: the sender is who it claims to be, the message is one that replicas
-//! send, and its entries are intact and known here. The library trusts all of this and ends the process over some of
-//! it. Also owns how waiting commands are batched into entries, and how fast. Must never interpret a command, nor propose
-//! while this replica does not lead: raft would forward the request to the leader unseen, and nobody would be answered
-//! (trap 15).
+//! Before raft-rs sees a message, this module checks that the sender is who it claims to be, that the message is one
+//! that replicas send, and that its entries are intact and decodable. raft-rs trusts all of this, and panics on some
+//! violations.
 //!
-//! While a member gets a snapshot, writes are throttled: the closer the log gets to the limit for a snapshot in transfer,
-//! the longer they wait. So the snapshot is never too old when it is installed, however fast clients write. This must
-//! never stop writes completely, nor throttle for a member that makes no progress.
+//! Queued commands are batched into entries without being interpreted. Only a leader proposes: raft-rs would silently
+//! forward the proposal to the leader, and the request would never get a response (trap 15).
+//!
+//! While a member receives a snapshot, writes are throttled: the closer the log gets to its limit, the longer they
+//! wait. So the snapshot is still usable when it is installed, however fast clients write. Throttling never stops
+//! writes completely, and does not apply for a member that makes no progress.
 
 use ledger_proof::encoding::DecodeError;
 use ledger_types::{NodeId, ShardId};
@@ -29,19 +30,19 @@ use crate::refused_message::MessageFault;
 const COUNTED_PER_MS_LOG2: u32 = 16;
 /// Numbers up to this are always accepted, however early the clock.
 const COUNTED_MIN: u64 = 1 << 32;
-/// Under full load the log uses its remaining room in this many ticks: the less is left, the slower it grows.
+/// Under full load, the log would fill its remaining capacity in this many ticks, so it slows down as it fills.
 const TICKS_TO_FILL: u64 = 1_200;
-/// Bytes by which it may always grow in a tick.
+/// Bytes by which the log may always grow per tick.
 const BYTES_PER_TICK_MIN: u64 = 1024;
-/// Ticks whose unused bytes may be saved up.
+/// Burst size: unused bytes accumulate for at most this many ticks.
 const TICKS_SAVED: u64 = 20;
-/// Once requests of so many bytes wait, further ones are refused, to leave memory to other shards. A single one may be
-/// larger, and must be able to wait.
+/// Bytes of queued requests at which further ones are rejected, to leave memory for other shards. A single request may
+/// be larger, and must still be able to queue.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
 /// The highest term or index accepted now: no shard can have counted further since 1970. Raft continues from the
-/// numbers it receives, so one near the end of the range would end its shard. A fixed limit would only delay that; this
-/// one grows faster than any shard counts, and is the same for all replicas except for their clocks.
+/// numbers it receives, so one near `u64::MAX` would overflow and break the shard. A fixed limit would only delay that.
+/// This one grows faster than any shard counts, and is the same on all replicas up to clock skew.
 fn counted_max(now: Now) -> u64 {
     let clock_ms = now.wall_ns / 1_000_000;
     (clock_ms << COUNTED_PER_MS_LOG2).max(COUNTED_MIN)
@@ -68,8 +69,8 @@ pub fn message_checksum(message: &RaftMessage) -> u32 {
 }
 
 impl RaftReplica {
-    /// Decodes a message and decides whether it is accepted. `None` means dropped without a fault: it was meant for an
-    /// earlier replica ID, or is late.
+    /// Decodes and validates a message. `None` means that it is dropped without an error: it is stale, or addressed to
+    /// an earlier replica ID.
     pub(super) fn admit(
         &mut self,
         (from, now): (NodeId, Now),
@@ -77,7 +78,7 @@ impl RaftReplica {
     ) -> Result<Option<Message>, MessageFault> {
         let decoded = Message::decode(message.payload.as_slice());
         let mut decoded = decoded.map_err(|_| MessageFault::Malformed)?;
-        // The library's own getters end the process on an unknown number.
+        // The raft-rs getters panic on an unknown enum value.
         let kind = MessageType::from_i32(decoded.msg_type).ok_or(MessageFault::Malformed)?;
         if message.to != self.replica_id || decoded.to != self.replica_id.0 {
             return Ok(None);
@@ -104,9 +105,9 @@ impl RaftReplica {
         }
         let last_index = self.raw.raft.raft_log.last_index();
         let is_beyond_log = match kind {
-            // The sender believes we acknowledged entries that we do not have. Raft would end the process (trap 8);
-            // rejecting the message keeps this replica silent instead of wrong. A leader of an earlier term must have its
-            // answer: only the later term in it ends its belief.
+            // The sender assumes that we acknowledged entries that we do not have. raft-rs would panic (trap 8), so
+            // drop the message. A leader of an earlier term must still get a response, because only the later term in
+            // it makes that leader step down.
             MessageType::MsgHeartbeat => {
                 decoded.term >= self.raw.raft.term && decoded.commit > last_index
             }
@@ -176,13 +177,13 @@ fn is_accepted(kind: MessageType) -> bool {
     )
 }
 
-/// Checks what raft assumes of a message, and would end the process over. `counted_max` limits its numbers.
+/// Checks the assumptions about a message that raft-rs would panic on. `counted_max` limits terms and indexes.
 fn is_well_formed(message: &Message, counted_max: u64) -> bool {
     let snapshot = message.get_snapshot().get_metadata();
     let terms = [message.term, message.log_term, message.commit_term, snapshot.term];
     let places = [message.index, message.commit, message.reject_hint, message.request_snapshot];
     let mut counted = terms.iter().chain(&places).chain([&snapshot.index]);
-    // The getter of an unknown type would end the process (trap 24).
+    // The getter would panic on an unknown type (trap 24).
     let is_known = |entry: &eraftpb::Entry| EntryType::from_i32(entry.entry_type).is_some();
     if counted.any(|&number| number > counted_max) || !message.entries.iter().all(is_known) {
         return false;
@@ -224,22 +225,22 @@ fn check_entry(
             return Err(CHECKSUM_DIFFERS);
         }
     }
-    let field = "change of members";
+    let field = "configuration change";
     match kind {
         EntryKind::Normal => check_entry_data(&entry.data, known_level),
         EntryKind::ConfChangeV2 if is_change(&entry.data) => Ok(()),
-        EntryKind::ConfChangeV2 => Err(DecodeError::Invalid { field, rule: "is not known" }),
-        EntryKind::ConfChange => Err(DecodeError::Invalid { field, rule: "has the first form" }),
+        EntryKind::ConfChangeV2 => Err(DecodeError::Invalid { field, rule: "is not supported" }),
+        EntryKind::ConfChange => Err(DecodeError::Invalid { field, rule: "uses the V1 format" }),
     }
 }
 
-/// How much the log may still grow.
+/// Write throttle: a token bucket for how much the log may grow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Pace {
-    /// Without limit.
+    /// Not throttled.
     #[default]
     Free,
-    /// By this many bytes until the next tick; negative if a large entry took more than was left.
+    /// The log may grow by this many bytes until the next tick. Negative if a large entry overdrew the budget.
     Braked { bytes: i64 },
 }
 
@@ -292,7 +293,7 @@ impl RaftReplica {
             return;
         }
         if self.raw.raft.state != StateRole::Leader || self.is_machine_stopped() {
-            // raft would forward it to the leader unseen, and nobody would be answered (trap 15).
+            // raft-rs would silently forward it to the leader, and the request would get no response (trap 15).
             let refusal = Refusal::NotLeader(self.other_leader());
             let refused = self.queue.drain(..);
             effects.replies.extend(refused.map(|one| Reply { token: one.token, refusal }));
@@ -302,7 +303,8 @@ impl RaftReplica {
             return;
         }
         if self.raw.raft.lead_transferee.is_some() {
-            // raft takes nothing until the transfer succeeds, and the next leader gets the requests, or is given up.
+            // raft-rs drops proposals during a leadership transfer, so keep them queued until it succeeds or is
+            // aborted.
             return self.thin_queue(now, effects);
         }
         while !self.queue.is_empty() {
@@ -326,7 +328,7 @@ impl RaftReplica {
                     continue;
                 }
                 let place = builder.push(&next.command);
-                assert_eq!(place as usize, tokens.len(), "a request has its command's place");
+                assert_eq!(place as usize, tokens.len(), "each token must match its command's position");
                 tokens.push(next.token);
             }
             if !tokens.is_empty() {
@@ -346,7 +348,7 @@ impl RaftReplica {
             assert_eq!(
                 before,
                 self.raw.raft.raft_log.last_index(),
-                "a refused proposal is not in the log"
+                "a rejected proposal must not be in the log"
             );
             let refused = tokens.into_iter();
             effects.replies.extend(refused.map(|token| Reply { token, refusal: Refusal::Busy }));
@@ -368,8 +370,7 @@ impl RaftReplica {
         self.pace = self.pace.next(store.cache.log_bytes(), room);
     }
 
-    /// Answers the requests that cannot wait any longer: those past their deadline, and the latest ones if too many
-    /// wait.
+    /// Rejects queued requests that are past their deadline, and the newest ones if the queue is too large.
     pub(super) fn thin_queue(&mut self, now: Now, effects: &mut Effects) {
         let mut bytes = 0;
         self.queue.retain(|one| {

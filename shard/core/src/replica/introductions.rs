@@ -1,11 +1,11 @@
-//! Whether an unknown leader leads a newer configuration of this replica's shard.
+//! Leader verification: decides whether an unknown leader leads a newer configuration of this replica's shard.
 //!
-//! Owns the question to the known members, and their answers. Must never lock a replica out of its shard permanently:
-//! once all known members are gone, an unknown peer that keeps leading is accepted.
+//! The replica asks the known members who their leader is. It is never locked out permanently: if no known member names
+//! a leader, an unknown peer that keeps leading is eventually accepted.
 //!
-//! Both are sent as messages of the shard that are not Raft messages, whose encoding never begins with 0: builds that
-//! do not know them drop them. Question: `0x00 ‖ 0x01`. Answer: `0x00 ‖ 0x02 ‖ leader u64 ‖ node u64`, both 0 for none.
-//! The wake request of [quiescence](super::quiescence) is such a message too: `0x00 ‖ 0x03`.
+//! Query and response are shard messages that start with 0, which no Raft message does, so builds that do not know them
+//! drop them. Query: `0x00 ‖ 0x01`. Response: `0x00 ‖ 0x02 ‖ leader u64 ‖ node u64`, both 0 for none. The wake request
+//! of [quiescence](super::quiescence) is such a message too: `0x00 ‖ 0x03`.
 
 use std::collections::BTreeMap;
 
@@ -16,21 +16,21 @@ use super::RaftReplica;
 use crate::effects::{Effects, Lane, OutMessage, RaftMessage};
 use crate::refused_message::{MessageFault, RefusedMessage};
 
-/// The first byte of a question and of an answer.
+/// The first byte of every non-Raft shard message.
 pub(super) const WORD: u8 = 0;
 const QUESTION: &[u8] = &[WORD, 1];
 const ANSWER: &[u8] = &[WORD, 2];
 pub(super) const WAKE_REQUEST: &[u8] = &[WORD, 3];
-/// Shortest election timeouts without a member naming a leader, after which an unknown peer that led all that time is
-/// accepted.
+/// Minimum election timeouts after which an unknown leader is accepted, if it led all that time and no member named a
+/// leader.
 const ALONE_TIMEOUTS: usize = 6;
-/// Shortest election timeouts for which an unknown leader may be silent and still counts as leading: without this
-/// replica it may have no quorum, and then steps down and is elected again and again.
+/// Minimum election timeouts for which an unknown leader may be unresponsive and still count as leading. Without this
+/// replica it may have no quorum, and then repeatedly steps down and is re-elected.
 const SILENT_TIMEOUTS: usize = 4;
-/// Most leaders that are remembered.
+/// Maximum number of confirmed leaders to remember.
 const INTRODUCED_MAX: usize = 8;
 
-/// The members' answers, and the unknown leader that waits for them.
+/// The leaders that members have confirmed, and the unknown leader that awaits confirmation.
 #[derive(Default)]
 pub(super) struct LeaderIntroductions {
     /// Leaders that a member named, and their nodes.
@@ -74,7 +74,7 @@ impl LeaderIntroductions {
     }
 
     fn answered(&mut self, (leader, node): (u64, NodeId)) {
-        // A replaced replica that does not know it follows nobody, permanently: its answer means nothing.
+        // A replica that is unaware of its removal never has a leader again, so such a response is ignored.
         if leader == raft::INVALID_ID {
             return;
         }
@@ -108,8 +108,8 @@ impl LeaderIntroductions {
 }
 
 impl RaftReplica {
-    /// True if an unknown replica on this node may lead this one: no other leader is active, and a member has named it.
-    /// Raft itself accepts whoever claims the later term, which anyone can do.
+    /// True if an unknown replica on this node is accepted as leader: no other leader is active, and a member has named
+    /// it. Raft itself accepts any peer that claims a later term.
     pub(super) fn may_be_led_by(&mut self, leader: (u64, NodeId)) -> bool {
         let raft = &self.raw.raft;
         let is_heard = raft.election_elapsed < self.config.election_ticks;
@@ -131,7 +131,7 @@ impl RaftReplica {
         }
     }
 
-    /// Processes a question, an answer or a wake request.
+    /// Processes a leader query, its response, or a wake request.
     pub(super) fn take_word(&mut self, from: NodeId, message: &RaftMessage, effects: &mut Effects) {
         if message.to != self.replica_id {
             return;

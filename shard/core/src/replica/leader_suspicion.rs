@@ -1,8 +1,8 @@
-//! Handling of a leader whose entries are invalid: after a while the replica ignores that leader.
+//! Temporarily ignores a leader that keeps sending invalid entries.
 //!
-//! Owns how long. A leader with a damaged entry in its memory would otherwise block all writes to its shard
-//! permanently, since its heartbeats are valid. If most members ignore it, it steps down and another one replaces the
-//! entry; if only this one does, its election fails and it tries again.
+//! A leader with a corrupt entry in memory would otherwise block all writes to its shard permanently, since its
+//! heartbeats are valid. If a quorum ignores it, it steps down and a new leader overwrites the entry. If only this
+//! replica does, its election fails and it follows the leader again.
 
 /// A leader's term, and the ticks since its first rejected entry.
 #[derive(Clone, Copy, Default, Debug)]

@@ -25,11 +25,11 @@ pub(super) struct LeaseState {
     granted: Option<Grant>,
     /// The last term in which this replica began a leadership transfer.
     transfer_term: u64,
-    /// What the executor last heard.
+    /// The lease last published to the executor.
     published: Option<Lease>,
     /// Monotonic time at which the vote embargo ends.
     embargo_end_ms: u64,
-    /// A request to campaign waits for that.
+    /// A requested campaign is waiting for the embargo to end.
     pub(super) is_campaign_deferred: bool,
 }
 
@@ -113,7 +113,8 @@ impl RaftReplica {
             && message.context != CAMPAIGN_TRANSFER
     }
 
-    /// True if this replica must not start an election. If it is the only voter, nobody else can hold a lease.
+    /// True if this replica must not start an election. A sole voter is exempt, since no other replica can hold a
+    /// lease.
     pub(super) fn is_campaign_embargoed(&self, now_ms: u64) -> bool {
         now_ms < self.lease.embargo_end_ms && !self.raw.raft.prs().is_singleton()
     }

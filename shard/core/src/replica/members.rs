@@ -1,7 +1,8 @@
-//! Membership changes of a shard: proposing one step, and applying a committed one.
+//! Raft membership changes: proposing one step, and applying a committed one.
 //!
-//! Owns the replica table, which is sent in the change's context, the rule of one change at a time, and the rule that no
-//! change follows an earlier epoch of the shard's entity than the one before. Must never decide which change is made.
+//! Only one change is in progress at a time, and no change may follow an earlier shard epoch than the previous one. The
+//! replica table, which maps replica IDs to nodes, is updated through the change's context. The caller decides which
+//! change to make.
 //!
 //! Context: `count u16 ‖ (replica_id u64 ‖ node u64)… ‖ epoch u64`, the members that the change adds and the epoch that it
 //! follows. Earlier builds wrote no epoch.
@@ -25,7 +26,7 @@ use crate::rows::MEMBERS_MAX;
 #[cfg(test)]
 mod tests;
 
-/// Most unknown peers whose nodes are kept: a leader, and changing candidates.
+/// Maximum number of unknown peers whose nodes are remembered: enough for a leader and changing candidates.
 const UNKNOWN_PEERS_MAX: usize = 8;
 const ADDED_MAX: usize = 64;
 
@@ -103,15 +104,15 @@ impl RaftReplica {
         self.unknown_peers.retain(|id, _| !self.table.contains_key(id));
     }
 
-    /// Takes over who the members are, if this replica has lost the state that says it. They can lead it then like any
-    /// leader that it knows, and name a newer one. Who votes, it still learns only with its new state.
+    /// Adopts the membership from the metadata, if this replica has lost the state that records it. Those members can
+    /// then lead it, or name a newer leader. It learns which of them are voters only with its new state.
     pub(crate) fn name_members(&mut self, members: &[Replica]) {
         let is_unaware = self.is_machine_stopped() && self.voters().is_empty();
         let is_here = |one: &Replica| {
             one.replica_id == self.replica_id
                 && self.table.get(&one.replica_id.0) == Some(&one.node)
         };
-        // Otherwise they are those of another time, to which this replica did not belong.
+        // A membership that does not include this replica is from a different epoch.
         if !is_unaware || !members.iter().any(is_here) {
             return;
         }
@@ -142,7 +143,7 @@ impl RaftReplica {
             let place = (raft.raft_log.last_index() + 1, raft.term);
             let (kind, data) = (EntryKind::ConfChangeV2, change.encode_to_vec());
             let context = checksum_context(self.shard, place, kind, &data);
-            // Refused only like any proposal, when too much is uncommitted; then it is requested again.
+            // Like any proposal, this is rejected only if too much is uncommitted. The caller then retries.
             let _ = self.raw.propose_conf_change(context, change);
         }
     }
@@ -158,7 +159,7 @@ impl RaftReplica {
         let is_voter = |id: u64| conf.voters.contains(&id) || conf.voters_outgoing.contains(&id);
         let mut out = ConfChangeV2::default();
         match change {
-            // A leader that leaves its own shard does not step down by itself (trap 14).
+            // A leader that is removed from its shard does not step down automatically (trap 14).
             MemberChange::LeaveJoint if is_joint && conf.voters.contains(&self.replica_id.0) => {}
             MemberChange::Follow if !is_joint && epoch > conf.epoch => {
                 // It votes already, so nothing changes. Without any change it would be a request to leave a joint
@@ -184,7 +185,8 @@ impl RaftReplica {
             MemberChange::EnterJoint { promote, remove } if !is_joint => {
                 let are_learners = promote.iter().all(|one| conf.learners.contains(&one.0));
                 let are_voters = remove.iter().all(|one| is_voter(one.0));
-                // A leader that leaves hands over first, or inside of the joint configuration if no voter stays.
+                // A leader that is being removed transfers leadership first, or within the joint configuration if no
+                // voter stays.
                 let is_nobody_left = conf.voters.iter().all(|id| remove.contains(&ReplicaId(*id)));
                 let may_lead = !remove.contains(&self.replica_id) || is_nobody_left;
                 let has_voters = !promote.is_empty() || !is_nobody_left;
@@ -210,7 +212,7 @@ impl RaftReplica {
             if entry.kind == EntryKind::Normal {
                 continue;
             }
-            // Damaged since it was accepted: apply finds it without a result and stops.
+            // Corrupted since it was accepted: apply finds no resulting membership for it and stops.
             let Some((change, (added, epoch))) = read_change(self.shard, entry) else { continue };
             // A leader proposes only valid changes. An invalid one changes nothing, on every replica alike.
             let conf = match self.has_room_for(&change) {
@@ -250,8 +252,8 @@ impl RaftReplica {
         self.raw.raft.prs().iter().count() + added <= MEMBERS_MAX
     }
 
-    /// A leader may find that its predecessor's change removes it. Raft would keep leading and end the process at the
-    /// next acknowledgment (trap 14).
+    /// A leader may find that its predecessor's change removes it. raft-rs would keep leading and panic on the next
+    /// acknowledgment (trap 14).
     fn step_down_if_removed(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.prs().get(self.replica_id.0).is_none() {
@@ -305,7 +307,7 @@ fn single(kind: ConfChangeType, id: u64) -> ConfChangeSingle {
 fn encode_context(added: &[Replica], epoch: u64) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(2 + 16 * added.len() + 8);
     let mut out = Writer::new(&mut bytes);
-    assert!(added.len() <= ADDED_MAX, "one change adds few members");
+    assert!(added.len() <= ADDED_MAX, "too many members added in one change");
     out.u16(added.len() as u16);
     for one in added {
         out.u64(one.replica_id.0);

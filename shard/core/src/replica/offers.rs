@@ -1,8 +1,8 @@
-//! Snapshots that a leader offers to members that need entries older than its log.
+//! Leader-side tracking of snapshot offers to members that need entries older than the log.
 //!
-//! Owns the state of each offer, its timeouts, and how large the log may become meanwhile: the entries after a snapshot
-//! must still exist when it is installed, or the next one is needed at once. Must never name raft: the replica reports
-//! the result of an offer to raft.
+//! Each offer has a state and timeouts, and determines how large the log may grow meanwhile: the entries after a
+//! snapshot must still exist when it is installed, or the member immediately needs another one. This module does not
+//! depend on raft-rs; the replica reports each offer's result to it.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -14,12 +14,12 @@ const IDLE_TICKS_MAX: u32 = 200;
 /// Ticks without progress after which an offer is dropped whatever its receiver does, so that it cannot pin the log
 /// forever; a large one gets more time for its installation.
 const STILL_TICKS_MAX: u32 = 24_000;
-/// The slowest installation that is waited for, in bytes per tick.
+/// The slowest tolerated installation rate, in bytes per tick.
 const BYTES_PER_TICK_MIN: u64 = 16 * 1024;
-/// The two limits above, while the log is too large.
+/// Stricter versions of the two limits above, used while the log is too large.
 const CROWDED_TICKS_MAX: u32 = 1_200;
 const CROWDED_BYTES_PER_TICK_MIN: u64 = 256 * 1024;
-/// How often the same files are offered before new ones are created.
+/// Maximum number of times that the same files are offered before new ones are created.
 const ATTEMPTS_MAX: u32 = 30;
 
 /// How large the log may become while a member gets a snapshot and the entries after it, in bytes.
@@ -73,8 +73,8 @@ impl Files {
         }
     }
 
-    /// True if these files are not worth waiting for any longer. The timeout is shorter while the log is over its
-    /// limit, and shortest if the transfer has not started, because a newer snapshot then costs the receiver nothing.
+    /// True if the offer of these files has timed out. The timeout is shorter while the log is over its limit, and
+    /// shortest if the transfer has not started, because a newer snapshot then costs the receiver nothing.
     fn is_over(&self, log: &Log) -> bool {
         let bytes = self.manifest.bytes();
         let ticks_max = match (log.bytes >= self.room(log.reserve).free, self.sent_bytes) {
@@ -100,13 +100,13 @@ pub(super) struct Log {
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     pub(super) offers: BTreeMap<u64, Offer>,
-    /// Members with an intact log but a damaged state, with the lowest useful snapshot index.
+    /// Members with an intact log but a corrupt state, with the lowest useful snapshot index.
     pub(super) repairs: BTreeMap<u64, u64>,
     pub(super) releases: Vec<SnapshotId>,
 }
 
 impl Offers {
-    /// A member reports that its state is damaged.
+    /// Records that a member reported a corrupt state.
     pub(super) fn want_repair(&mut self, to: u64, index_min: u64) {
         self.repairs.insert(to, index_min);
         let offer = self.offers.entry(to).or_insert(Offer::Wanted);
@@ -123,13 +123,13 @@ impl Offers {
         }
     }
 
-    /// True if a member's state is damaged.
+    /// True if the member's state is corrupt.
     pub(super) fn is_repair(&self, to: u64) -> bool {
         self.repairs.contains_key(&to)
     }
 
-    /// Starts the offers that are ready for members with a damaged state. They are sent outside of raft, which sees no
-    /// need for them.
+    /// Starts the offers that are ready for members with a corrupt state. They bypass Raft, which sees no need for
+    /// them.
     pub(super) fn take_repairs(&mut self) -> Vec<(u64, SnapshotManifest)> {
         let is_ready = |to: &u64| matches!(self.offers.get(to), Some(Offer::Ready(_)));
         let ready = self.repairs.iter().map(|(&to, &index_min)| (to, index_min));
@@ -145,7 +145,7 @@ impl Offers {
             Offer::Ready(files) => files,
             // Raft asks again only after it has given up the previous one.
             Offer::Sent { files, .. } => files,
-            // It again needs truncated entries, or its state is damaged.
+            // The member again needs truncated entries, or its state is corrupt.
             Offer::Following { .. } => return None,
             waiting @ (Offer::Wanted | Offer::Creating { .. }) => {
                 *offer = waiting;
@@ -234,7 +234,7 @@ impl Offers {
                 Offer::Sent { files, idle_ticks } => (files, Some(idle_ticks)),
             };
             files.still_ticks += 1;
-            // A damaged member always has the whole log, and reports itself when its state is intact.
+            // A corrupt member already has the whole log, so wait until it reports that its state is intact.
             let is_repair = self.repairs.contains_key(&to);
             if !is_repair && matched >= files.manifest.row.applied_index {
                 self.releases.push(files.manifest.id);
@@ -308,8 +308,8 @@ impl Offers {
         }
     }
 
-    /// The lowest index from which any member will need the log once it has installed its snapshot; the highest number
-    /// if there are no offers.
+    /// The lowest index from which any member will need the log once it has installed its snapshot; `u64::MAX` if there
+    /// are no offers.
     pub(super) fn lowest_floor(&self) -> u64 {
         let floors = self.offers.keys().filter_map(|&to| self.floor(to));
         floors.min().unwrap_or(u64::MAX)

@@ -1,17 +1,17 @@
-//! The rest after a leader has given the lead to the preferred voter.
+//! Exponential backoff between leadership transfers to the preferred voter.
 //!
-//! Owns how long that is. The preferred voter may have a reason of its own not to lead, which this replica does not
-//! know, such as a change of members that removes it. Each then gives the lead to the other, and no leader stays long
-//! enough to finish anything. So the rest doubles if the lead is soon to be given again.
+//! The preferred voter may have its own reason not to lead that this replica does not know, such as a membership change
+//! that removes it. The two then transfer leadership back and forth, and no leader stays long enough to finish
+//! anything. So the backoff doubles whenever another transfer follows soon.
 
-/// The rest doubles at most so often.
+/// Maximum number of times that the backoff doubles.
 const DOUBLINGS_MAX: u32 = 5;
-/// The lead is given again soon if fewer than so many rests have passed.
+/// The backoff is reset after this many backoff periods without a transfer.
 const RESTS_SOON: u32 = 8;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PreferenceRest {
-    /// Ticks since the lead was given; the maximum before the first time.
+    /// Ticks since the last transfer; `u32::MAX` before the first one.
     ticks: u32,
     doublings: u32,
 }
@@ -23,7 +23,7 @@ impl Default for PreferenceRest {
 }
 
 impl PreferenceRest {
-    /// Counts a tick, whoever leads.
+    /// Counts a tick, whether or not this replica leads.
     pub(super) fn tick(&mut self) {
         self.ticks = self.ticks.saturating_add(1);
     }
@@ -33,12 +33,12 @@ impl PreferenceRest {
         self.ticks = self.ticks.saturating_add(u32::try_from(ticks).unwrap_or(u32::MAX));
     }
 
-    /// True if the lead may be given; the first rest lasts `shortest` ticks.
+    /// True if the backoff has elapsed. The initial backoff is `shortest` ticks.
     pub(super) fn is_over(&self, shortest: u32) -> bool {
         self.ticks >= self.length(shortest)
     }
 
-    /// The lead is given to the preferred voter.
+    /// Records a leadership transfer to the preferred voter, and starts the next backoff.
     pub(super) fn begin(&mut self, shortest: u32) {
         let is_soon = self.ticks < self.length(shortest).saturating_mul(RESTS_SOON);
         self.doublings = if is_soon { (self.doublings + 1).min(DOUBLINGS_MAX) } else { 0 };
@@ -54,7 +54,7 @@ impl PreferenceRest {
 mod tests {
     use super::*;
 
-    /// Ticks until each of the next times that the lead is given, if it always comes back at once.
+    /// Returns the ticks before each of the next transfers, if leadership always comes back immediately.
     fn rests(rest: &mut PreferenceRest, times: usize) -> Vec<u32> {
         let next = |_| {
             let mut ticks = 0;
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_grows_while_the_lead_comes_back_and_is_short_again_after_a_quiet_time() {
+    fn backoff_doubles_on_repeated_transfers_and_resets_when_idle() {
         let mut rest = PreferenceRest::default();
         assert_eq!(rests(&mut rest, 9), [0, 40, 80, 160, 320, 640, 1280, 1280, 1280]);
         (0..8 * 1280).for_each(|_| rest.tick());

@@ -58,7 +58,7 @@ pub(crate) enum WakePriority {
     Routine,
 }
 
-/// A replica's part in the protocol.
+/// A replica's state in the quiescence protocol.
 #[derive(Default)]
 pub(super) struct Quiescence {
     /// Leader: ticks since the last activity.
@@ -71,7 +71,7 @@ pub(super) struct Quiescence {
     accepted_by: BTreeMap<u64, u64>,
     /// Follower: the boot counter in the offer that it accepted.
     leader_boot_counter: Option<u64>,
-    /// Follower: its leader may still believe that it is quiesced.
+    /// Follower: its leader may still consider it quiesced.
     is_wake_request_due: bool,
     /// The node's tick at which the replica's timers stopped; `None` while they are current.
     stopped_at: Option<u64>,
@@ -263,7 +263,7 @@ impl RaftReplica {
         })
     }
 
-    /// True if the whole log is applied, and nothing here waits for a message, the disk or a timer.
+    /// True if the whole log is applied, and the replica is not waiting for a message, the disk or a timer.
     fn is_idle(&self) -> bool {
         let raft = &self.raw.raft;
         let has_requests =

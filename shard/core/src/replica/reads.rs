@@ -1,6 +1,6 @@
 //! Linearizable reads with ReadIndex: a quorum confirms that the leader still leads (Raft thesis, section 6.4).
 //!
-//! Owns which reads wait for which ReadIndex request. Must never use a request's context twice.
+//! Concurrent reads are batched into one ReadIndex request. Each request has a unique context that is never reused.
 
 use std::mem;
 
@@ -63,7 +63,7 @@ impl RaftReplica {
         self.round = Some(ReadRound { context, reads: kept, ticks_left });
     }
 
-    /// A quorum has answered a ReadIndex request. Its reads wait until the state machine has the index.
+    /// A quorum has responded to a ReadIndex request. Its reads now wait until the read index is applied.
     pub(super) fn confirm_reads(&mut self, state: &ReadState) {
         if self.round.as_ref().is_some_and(|round| round.context == state.request_ctx) {
             let round = self.round.take().expect("just seen");
@@ -78,7 +78,7 @@ impl RaftReplica {
         self.confirmed.push((index, vec![WaitingRead { token, deadline_ms: u64::MAX }]));
     }
 
-    /// Refuses every waiting read: the state here does not follow the log.
+    /// Rejects every waiting read, because the local state no longer follows the log.
     pub(super) fn refuse_reads(&mut self, effects: &mut Effects) {
         let result = Err(self.refusal_elsewhere());
         let asked = self.round.take().map_or(Vec::new(), |round| round.reads);

@@ -1,8 +1,8 @@
-//! Snapshots of a shard: offered by its leader, installed by a replica that needs one.
+//! Raft snapshots: offered by a shard's leader, and fetched and installed by a replica that needs one.
 //!
-//! Owns their order: a snapshot is stepped into raft only when it is completely verified here and the shard has no
-//! pending disk write or apply, and the shard pauses until it is installed (I3). Every failed snapshot is reported to
-//! raft; a successful one is reported by the follower's acknowledgment.
+//! A snapshot is stepped into raft-rs only once it is fully verified locally and the shard has no pending disk write or
+//! apply. The shard then pauses until it is installed (I3). Every failed snapshot is reported to raft-rs; a successful
+//! one is reported by the follower's acknowledgment.
 
 use raft::eraftpb::Message;
 use raft::{ProgressState, SnapshotStatus, StateRole};
@@ -21,10 +21,10 @@ use ledger_types::ReplicaId;
 /// A snapshot that this replica is receiving.
 pub(super) struct IncomingSnapshot {
     pub(super) manifest: Box<SnapshotManifest>,
-    /// Raft's message, held back until the files are here.
+    /// The Raft message, held back until the files are fetched.
     pub(super) message: Message,
     pub(super) phase: Phase,
-    /// It replaces only a damaged state; raft does not see it.
+    /// The snapshot only replaces a corrupt state, and bypasses Raft.
     pub(super) is_repair: bool,
 }
 
@@ -36,7 +36,7 @@ pub(super) enum Phase {
     Verified,
     /// Being installed by this Ready.
     Installing { ready: u64 },
-    /// Replacing a damaged state; the log stays.
+    /// Replacing a corrupt state; the log is kept.
     Repairing,
 }
 
@@ -88,11 +88,11 @@ impl RaftReplica {
             && repair.phase != Phase::Repairing
         {
             if repair.manifest.id == manifest.id {
-                // Its files are here or on their way.
+                // Its files are already fetched or in transit.
                 (repair.message, repair.is_repair) = (message, false);
                 return;
             }
-            // The snapshot that raft waits for comes first, and also repairs a damaged state.
+            // The snapshot that Raft waits for takes priority, and also repairs a corrupt state.
             self.incoming = None;
         }
         if let Some(incoming) = &mut self.incoming {
@@ -107,8 +107,8 @@ impl RaftReplica {
             let is_same_leader = message.term == incoming.message.term
                 && manifest.sender == incoming.manifest.sender;
             if is_same_leader {
-                // The one in transfer is worth more than a newer one that has not started: a fetch that cannot succeed
-                // ends by itself.
+                // Prefer the snapshot in transit to a newer one that has not started. A fetch that cannot succeed
+                // eventually fails anyway.
                 return;
             }
         }
@@ -139,7 +139,7 @@ impl RaftReplica {
         is_legal.then(|| Box::new(manifest))
     }
 
-    /// The files are here and verified, or the fetch failed.
+    /// Handles the end of a fetch: the files are stored and verified, or the fetch failed.
     pub(crate) fn snapshot_fetched(
         &mut self,
         id: SnapshotId,
@@ -188,7 +188,7 @@ impl RaftReplica {
     pub(super) fn install(&mut self, ready: u64, hard_state: HardState, effects: &mut Effects) {
         let incoming = self.incoming.as_mut().expect("only a fetched snapshot is restored");
         assert_eq!(incoming.phase, Phase::Installing { ready: 0 }, "a snapshot is restored once");
-        assert!(!incoming.is_repair, "raft does not see the repair of a state");
+        assert!(!incoming.is_repair, "a repair snapshot must not be restored through Raft");
         incoming.phase = Phase::Installing { ready };
         let manifest = incoming.manifest.clone();
         let row = &manifest.row;
@@ -221,10 +221,10 @@ impl RaftReplica {
         self.is_status_due = true;
     }
 
-    /// The snapshot that raft has restored could not be installed. Raft's log then exists nowhere, so the replica ends,
-    /// and starts again from its rows. No other node has been informed of the snapshot.
+    /// The snapshot that raft-rs has restored failed to install. Its in-memory log no longer matches the disk, so the
+    /// replica shuts down and restarts from its rows. The snapshot has not been acknowledged to any peer.
     pub(crate) fn not_installed(&mut self) {
-        assert!(self.is_installing(), "an installation ends once");
+        assert!(self.is_installing(), "no snapshot installation is in progress");
         self.open_answers -= 1;
         self.unpersisted.clear();
         self.incoming = None;
@@ -233,7 +233,7 @@ impl RaftReplica {
         self.closing.get_or_insert(Closing::Reopen);
     }
 
-    /// The creation of a snapshot ended.
+    /// Handles the end of a snapshot's creation.
     pub(crate) fn snapshot_created(
         &mut self,
         to: ReplicaId,
@@ -287,7 +287,7 @@ impl RaftReplica {
         // A removed member never withdraws its request, which would keep the shard from quiescing.
         offers.repairs.retain(|id, _| self.table.contains_key(id));
         effects.releases.extend(offers.take_releases());
-        // A damaged state cannot be sent; another leader will create the snapshot.
+        // A corrupt state cannot be sent; another leader will create the snapshot.
         let begun =
             if self.damage.is_some() { vec![] } else { offers.begin_snapshots(self.applied) };
         for to in begun {
@@ -304,7 +304,7 @@ impl RaftReplica {
     }
 }
 
-/// Checks what raft assumes about a configuration, and would end the process over.
+/// Checks the assumptions about a configuration that raft-rs would panic on.
 fn is_well_formed(conf: &ConfState) -> bool {
     let ascend = |ids: &[u64]| ids.is_sorted_by(|a, b| a < b);
     let lists = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];

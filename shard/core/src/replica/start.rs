@@ -1,6 +1,6 @@
-//! How a replica starts from its durable state.
+//! Starts a replica from its durable state, and configures raft-rs.
 //!
-//! Owns the values that it starts with, and the settings of the Raft library. Must never start from rows that contradict each other.
+//! An inconsistent boot record is a bug and panics.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -30,7 +30,7 @@ fn durable_hard_state(boot: &ReplicaBoot) -> HardState {
     HardState { commit, ..boot.hard_state }
 }
 
-/// Replicas of a node, and those of a shard, draw different numbers.
+/// Derives a distinct random seed for each shard and replica.
 fn first_random(seed: u64, shard: ShardId, replica_id: ReplicaId) -> u64 {
     split_mix(seed) ^ split_mix(shard.0).rotate_left(7) ^ split_mix(!replica_id.0)
 }
@@ -70,7 +70,7 @@ impl RaftReplica {
     pub(crate) fn new(boot: ReplicaBoot, config: &CoreConfig) -> RaftReplica {
         let hard_state = durable_hard_state(&boot);
         let ReplicaBoot { shard, replica_id, replicas, .. } = boot;
-        assert!(boot.truncated.0 <= boot.applied && boot.applied <= boot.last_index, "boot record");
+        assert!(boot.truncated.0 <= boot.applied && boot.applied <= boot.last_index, "the applied index must be within the log");
         let cache = LogCache::new(
             boot.truncated,
             boot.term_runs,
@@ -101,7 +101,7 @@ impl RaftReplica {
             config: config.clone(),
             random: first_random(config.seed, shard, replica_id),
             election_timeout: 0,
-            // Matches no replica, so that the first check draws a timeout.
+            // Matches no real state, so that the first check generates a timeout.
             drawn_for: (0, StateRole::Leader, raft::INVALID_ID),
             preferred_leader: None,
             is_ineligible: false,

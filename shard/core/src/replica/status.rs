@@ -1,6 +1,4 @@
-//! The status that a replica reports.
-//!
-//! Owns nothing. Must never change anything.
+//! Builds a replica's status report, including a leader's view of its members' progress.
 
 use ledger_types::ReplicaId;
 
@@ -69,8 +67,8 @@ impl RaftReplica {
         members
     }
 
-    /// How many entries the slowest member lacks, and how many members are silent. Right after its election a leader
-    /// has no responses yet, which does not count as silence.
+    /// Returns how many entries the slowest member lacks, and how many members are unresponsive. A newly elected leader
+    /// has no responses yet, so it reports zero for both.
     fn lag(&self, members: &[MemberProgress]) -> (u64, u64) {
         let log = &self.raw.raft.raft_log;
         if (self.ticks_leading as usize) < self.config.election_ticks {

@@ -1,7 +1,7 @@
-//! A shard's log as raft reads it: the part in memory, the metadata of the rest, and raft's form of both.
+//! The raft-rs `Storage` implementation: an in-memory log cache, and conversions to and from raft-rs types.
 //!
-//! Owns the log's bounds and terms, every entry above the applied index, and as many entries below it as its budget
-//! allows. Must never block or fail: missing entries are recorded as wanted.
+//! The cache holds the log's bounds and terms, every entry above the applied index, and as many entries below it as its
+//! budget allows. It never blocks or fails: entries that are only on disk are recorded for an asynchronous fetch.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -68,7 +68,7 @@ impl Storage for LogStorage {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        // Any other error than this one would end the process (trap 10).
+        // raft-rs panics on any other error (trap 10).
         let unavailable = || raft::Error::from(StorageError::SnapshotTemporarilyUnavailable);
         let index_min = request_index.max(self.cache.first_index() - 1);
         let manifest = self.offers.borrow_mut().take_up(to, index_min).ok_or_else(unavailable)?;
@@ -95,7 +95,7 @@ pub(super) struct WantedRange {
     pub(super) max_bytes: u64,
 }
 
-/// Most entries that one mark covers.
+/// Maximum number of entries that one mark covers.
 const MARK_ENTRIES_MAX: u64 = 64;
 const MARK_BYTES_MAX: u64 = 64 * 1024;
 /// Size of an entry's row without its data, in bytes.
@@ -159,11 +159,11 @@ impl LogCache {
         let last = entries.last().map_or(applied, |entry| entry.index);
         assert!(applied >= truncated.0, "the log begins at or before what is applied");
         let first = entries.first().map_or(applied + 1, |entry| entry.index);
-        assert_eq!(first, applied + 1, "every entry above the applied index is handed in");
+        assert_eq!(first, applied + 1, "all entries above the applied index must be provided");
         let covered_from = term_runs.first().map_or(last + 1, |run| run.0);
         assert_eq!(covered_from, truncated.0 + 1, "term runs cover the log");
         let do_ascend = term_runs.is_sorted_by(|run, next| run.0 < next.0 && run.1 < next.1);
-        assert!(do_ascend, "terms only rise along a log");
+        assert!(do_ascend, "log terms must not decrease");
         let bytes = entries.iter().map(cost).sum();
         let mut cache = LogCache { truncated, term_runs, last, applied, ..LogCache::default() };
         (cache.bytes, cache.bytes_max) = (bytes, bytes_max);
@@ -227,9 +227,9 @@ impl LogCache {
         self.term_runs.truncate(self.term_runs.partition_point(|&(run, _)| run < first));
         self.unmark(first);
         for (index, entry) in (first..).zip(new) {
-            assert_eq!(entry.index, index, "entries follow each other");
+            assert_eq!(entry.index, index, "entries must be consecutive");
             let last_term = self.term_runs.last().map_or(self.truncated.1, |run| run.1);
-            assert!(entry.term >= last_term, "terms only rise along a log");
+            assert!(entry.term >= last_term, "log terms must not decrease");
             self.mark(entry);
             if self.term_runs.last().is_none_or(|&(_, term)| term != entry.term) {
                 self.term_runs.push((entry.index, entry.term));
@@ -244,7 +244,7 @@ impl LogCache {
 
     /// Truncates the log up to an applied entry and returns that entry's term.
     pub(super) fn truncate(&mut self, index: u64) -> u64 {
-        assert!(index > self.truncated.0 && index <= self.applied, "only applied entries go");
+        assert!(index > self.truncated.0 && index <= self.applied, "only applied entries may be truncated");
         let term = self.term(index).expect("the entry is in the log");
         self.truncated = (index, term);
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
@@ -359,7 +359,7 @@ impl LogCache {
             let of_range = self.fetched[position..].iter().take_while(|entry| entry.index < high);
             return Ok(take_bytes(of_range, max_bytes));
         }
-        // Any error except "temporarily unavailable" would end the process or request a snapshot (trap 10).
+        // On any error except "temporarily unavailable", raft-rs panics or requests a snapshot (trap 10).
         assert!(can_wait, "entries that raft needs at once are above the applied index");
         if self.asked.borrow_mut().insert(low) {
             let wanted = WantedRange { low, high: high.min(cached_first), max_bytes };
@@ -371,12 +371,12 @@ impl LogCache {
     /// Holds entries read from disk until [`LogCache::drop_fetched`].
     pub(super) fn hold_fetched(&mut self, low: u64, entries: Vec<LogEntry>) {
         let mut indexes = entries.iter().map(|entry| entry.index).zip(low..);
-        assert!(indexes.all(|(index, wanted)| index == wanted), "entries follow each other");
+        assert!(indexes.all(|(index, wanted)| index == wanted), "entries must be consecutive");
         self.asked.borrow_mut().remove(&low);
         self.fetched = entries;
     }
 
-    /// Drops them again.
+    /// Drops the entries that were read from disk.
     pub(super) fn drop_fetched(&mut self) {
         self.fetched = Vec::new();
     }
@@ -388,7 +388,7 @@ impl LogCache {
 
     /// Advances the applied index and releases old entries over the budget.
     pub(super) fn applied_to(&mut self, applied: u64) {
-        assert!(applied >= self.applied && applied <= self.last, "applied moves on within the log");
+        assert!(applied >= self.applied && applied <= self.last, "the applied index must be monotonic and within the log");
         self.applied = applied;
         while self.bytes > self.bytes_max
             && let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= applied)
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leaders_entries_replace_the_suffix_and_name_the_rows_to_delete() {
+    fn append_replaces_suffix_and_returns_range_to_delete() {
         let mut log = LogCache::new((5, 5), vec![], 5, vec![], (0, 1 << 20));
         assert_eq!(log.append(&[entry(6, 6), entry(7, 6), entry(8, 6), entry(9, 6)]), None);
         assert_eq!(log.append(&[entry(7, 8)]), Some((8, 9)));
@@ -534,14 +534,14 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "terms only rise along a log")]
-    fn an_entry_of_an_earlier_term_than_the_one_before_ends_the_process() {
+    #[should_panic(expected = "log terms must not decrease")]
+    fn append_panics_on_decreasing_term() {
         let mut log = LogCache::new((5, 5), vec![], 5, vec![], (0, 1 << 20));
         log.append(&[entry(6, 7), entry(7, 6)]);
     }
 
     #[test]
-    fn old_entries_leave_memory_but_never_those_above_applied() {
+    fn cache_evicts_only_applied_entries() {
         let mut log = LogCache::new((5, 5), vec![], 5, vec![], (0, 250));
         log.append(&(6..=10).map(|index| entry(index, 6)).collect::<Vec<_>>());
         log.applied_to(7);
@@ -549,7 +549,7 @@ mod tests {
         assert_eq!(log.entries(6, 8, u64::MAX, true), Err(Miss::OnDisk));
         assert_eq!(log.take_wanted(), [WantedRange { low: 6, high: 8, max_bytes: u64::MAX }]);
         assert_eq!(log.entries(6, 8, u64::MAX, true), Err(Miss::OnDisk));
-        assert_eq!(log.take_wanted(), [], "a range under way is not asked for again");
+        assert_eq!(log.take_wanted(), [], "a fetch in progress is not requested again");
         log.hold_fetched(6, vec![entry(6, 6), entry(7, 6)]);
         assert_eq!(indexes(&log.entries(6, 8, 150, true).expect("fetched")), [6]);
         log.drop_fetched();
@@ -557,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn the_beginning_is_forgotten_with_its_terms_and_its_bytes() {
+    fn truncate_drops_terms_and_bytes_of_prefix() {
         let mut log = LogCache::new((5, 5), vec![], 5, vec![], (0, 1 << 20));
         log.append(&(6..=105).map(|index| entry(index, 6)).collect::<Vec<_>>());
         log.append(&(106..=205).map(|index| entry(index, 7)).collect::<Vec<_>>());
@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_suffix_gives_its_bytes_back_and_a_snapshot_everything() {
+    fn log_size_shrinks_on_suffix_replacement_and_reset() {
         let mut log = LogCache::new((5, 5), vec![(6, 5)], 8, vec![], (600, 1 << 20));
         assert_eq!(log.log_bytes(), 600);
         log.append(&(9..=108).map(|index| entry(index, 6)).collect::<Vec<_>>());

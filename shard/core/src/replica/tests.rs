@@ -69,16 +69,16 @@ fn step(from: u64, kind: MessageType, change: impl FnOnce(&mut Message)) -> (Rol
 const UNTOUCHED: (Role, u64, usize) = (Role::Follower, 5, 0);
 
 #[test]
-fn a_heartbeat_beyond_the_log_is_refused_instead_of_fatal_trap_8() {
+fn heartbeat_beyond_log_is_rejected_without_panic_trap_8() {
     assert_ne!(step(2, MessageType::MsgHeartbeat, |m| m.commit = 5), UNTOUCHED);
     assert_eq!(step(2, MessageType::MsgHeartbeat, |m| m.commit = 6), UNTOUCHED);
-    // A leader of an earlier term, whose entries this replica has lost, leads on until it has an answer.
+    // A leader of an earlier term, whose entries this replica has lost, keeps leading until it gets a response.
     let earlier = |m: &mut Message| (m.term, m.commit) = (4, 6);
     assert_ne!(step(2, MessageType::MsgHeartbeat, earlier), UNTOUCHED);
 }
 
 #[test]
-fn unknown_peers_and_local_messages_are_refused_traps_11_15_23() {
+fn unknown_peers_and_local_messages_are_rejected_traps_11_15_23() {
     // A request of an unknown peer is accepted, a response never.
     assert_ne!(step(9, MessageType::MsgHeartbeat, |_| {}), UNTOUCHED);
     for kind in [
@@ -105,7 +105,7 @@ fn unknown_peers_and_local_messages_are_refused_traps_11_15_23() {
 }
 
 #[test]
-fn an_unknown_peer_of_an_earlier_term_learns_of_this_one() {
+fn unknown_peer_with_stale_term_learns_current_term() {
     for (kind, answer) in [
         (MessageType::MsgRequestPreVote, MessageType::MsgRequestPreVoteResponse),
         (MessageType::MsgHeartbeat, MessageType::MsgAppendResponse),
@@ -123,7 +123,7 @@ fn an_unknown_peer_of_an_earlier_term_learns_of_this_one() {
 }
 
 #[test]
-fn malformed_messages_are_refused_instead_of_fatal() {
+fn malformed_messages_are_rejected_without_panic() {
     assert_eq!(step(2, MessageType::MsgReadIndex, |_| {}), UNTOUCHED);
     assert_eq!(step(2, MessageType::MsgReadIndexResp, |m| m.index = 99), UNTOUCHED);
     let no_term = |m: &mut Message| {
@@ -163,13 +163,13 @@ fn campaign(learner: bool) -> (Role, usize) {
 }
 
 #[test]
-fn only_a_voter_campaigns() {
+fn campaign_requires_being_a_voter() {
     assert_eq!(campaign(false), (Role::Follower, 0), "it does not know the voters yet");
     assert_eq!(campaign(true), (Role::Follower, 0), "a learner");
 }
 
 #[test]
-fn a_leader_that_finds_itself_removed_leads_no_more() {
+fn removed_leader_steps_down() {
     // Joint: {2} replaces {1}, and 1 still votes in the outgoing half.
     let mut boot = ReplicaBoot::new_shard(ShardId(1), ReplicaId(1), table(1..=2));
     boot.conf_state.voters = vec![2];
@@ -183,7 +183,7 @@ fn a_leader_that_finds_itself_removed_leads_no_more() {
     replica.change_members(0, &MemberChange::LeaveJoint);
     let leave = ConfChangeV2::default();
     let before = replica.status().last_index;
-    assert_eq!(replica.raw.raft.raft_log.last_index(), before, "it is not proposed by who leaves");
+    assert_eq!(replica.raw.raft.raft_log.last_index(), before, "a leader does not propose its own removal");
 
     // Its predecessor may still have proposed it.
     let entry = LogEntry {
@@ -202,7 +202,7 @@ fn a_leader_that_finds_itself_removed_leads_no_more() {
 }
 
 #[test]
-fn changes_of_members_that_nobody_could_take_over_are_refused() {
+fn malformed_membership_changes_are_rejected() {
     let step = |data| {
         let mut entry = eraftpb::Entry { index: 6, term: 6, data, ..Default::default() };
         entry.set_entry_type(eraftpb::EntryType::EntryConfChangeV2);
@@ -221,7 +221,7 @@ fn changes_of_members_that_nobody_could_take_over_are_refused() {
 }
 
 #[test]
-fn numbers_at_which_counting_ends_are_refused_instead_of_fatal_trap_28() {
+fn overflowing_terms_and_indexes_are_rejected_without_panic_trap_28() {
     let timeout_now = |term| move |m: &mut Message| m.term = term;
     assert_eq!(step(2, MessageType::MsgTimeoutNow, timeout_now(u64::MAX)), UNTOUCHED);
     assert_eq!(step(2, MessageType::MsgTimeoutNow, timeout_now(7)), UNTOUCHED, "no leader yet");
@@ -252,7 +252,7 @@ fn take(replica: &mut RaftReplica, kind: MessageType, index: u64) {
 }
 
 #[test]
-fn an_acknowledgement_of_more_than_the_leader_has_counts_for_nothing() {
+fn acknowledgment_beyond_leader_log_is_ignored() {
     let mut replica = replica();
     replica.campaign(0);
     take(&mut replica, MessageType::MsgRequestPreVoteResponse, 0);
@@ -266,7 +266,7 @@ fn an_acknowledgement_of_more_than_the_leader_has_counts_for_nothing() {
 }
 
 #[test]
-fn a_replica_that_lost_entries_votes_for_nobody_before_it_has_one_of_a_later_term() {
+fn replica_that_lost_entries_votes_only_after_entry_of_later_term() {
     let vote = |replica: &mut RaftReplica, term| {
         let effects = report(replica, 2, MessageType::MsgRequestVote, |message| {
             (message.term, message.index, message.log_term) = (term, 100, term);
@@ -297,7 +297,7 @@ fn a_replica_that_lost_entries_votes_for_nobody_before_it_has_one_of_a_later_ter
 }
 
 #[test]
-fn a_log_that_misses_an_entry_on_disk_begins_anew_and_ends_no_node() {
+fn missing_log_entry_truncates_log_without_panic() {
     let mut replica = replica();
     let mut effects = report(&mut replica, 2, MessageType::MsgAppend, |message| {
         let entry = |index| eraftpb::Entry { index, term: 6, ..Default::default() };
@@ -319,13 +319,13 @@ fn a_log_that_misses_an_entry_on_disk_begins_anew_and_ends_no_node() {
 }
 
 #[test]
-fn a_log_without_entries_gets_its_damaged_bounds_and_votes_anew() {
+fn empty_log_rewrites_corrupt_bounds_and_hard_state() {
     let mut replica = replica();
     // Nothing was written since the shard began: the log starts after entry 5.
     let mut effects = Effects::default();
     replica.log_damaged(&mut effects);
     let [one] = effects.truncations.as_slice() else { panic!("{effects:?}") };
-    assert_eq!((one.first, one.index, one.term), (6, 5, 5), "no entry goes");
+    assert_eq!((one.first, one.index, one.term), (6, 5, 5), "no entry is deleted");
     let replaced = one.replaced.map(|hs| (hs.term, hs.vote, hs.commit));
     assert_eq!(replaced, Some((5, 0, 5)));
     // Later entries follow as if nothing had happened.
@@ -335,13 +335,13 @@ fn a_log_without_entries_gets_its_damaged_bounds_and_votes_anew() {
 }
 
 #[test]
-fn a_damaged_leader_steps_aside_for_no_healthy_voter_whose_disk_is_full() {
+fn corrupt_leader_ignores_healthy_voter_with_full_disk() {
     let steps_aside = |full_nodes: &[NodeId]| {
         let mut replica = replica();
         replica.raw.raft.become_candidate();
         replica.raw.raft.become_leader();
         replica.damaged(false);
-        // Replica 2 is healthy and behind; replica 3 is damaged too, and has more.
+        // Replica 2 is healthy and behind; replica 3 is corrupt too, and has more entries.
         for (id, matched) in [(2, 5), (3, 6)] {
             let progress = replica.raw.raft.mut_prs().get_mut(id).unwrap();
             (progress.matched, progress.recent_active) = (matched, true);
@@ -355,7 +355,7 @@ fn a_damaged_leader_steps_aside_for_no_healthy_voter_whose_disk_is_full() {
 }
 
 #[test]
-fn a_replica_with_a_damaged_state_takes_no_lead_over_whoever_asks() {
+fn corrupt_replica_ignores_leadership_transfer() {
     for (is_damaged, role) in [(false, Role::Candidate), (true, Role::Follower)] {
         let mut replica = replica();
         report(&mut replica, 2, MessageType::MsgHeartbeat, |_| {});
@@ -369,7 +369,7 @@ fn a_replica_with_a_damaged_state_takes_no_lead_over_whoever_asks() {
 }
 
 #[test]
-fn the_files_of_a_repair_serve_the_snapshot_that_raft_waits_for() {
+fn repair_files_are_reused_for_raft_snapshot() {
     let mut replica = replica();
     replica.damaged(true);
     let manifest = SnapshotManifest {
@@ -406,7 +406,7 @@ fn hard_state(term: u64, vote: u64, commit: u64) -> HardState {
 }
 
 #[test]
-fn a_later_term_has_a_new_vote() {
+fn hard_state_allows_new_vote_in_later_term() {
     check_hard_state(hard_state(6, 0, 5), hard_state(6, 2, 5));
     check_hard_state(hard_state(6, 2, 5), hard_state(6, 2, 9));
     check_hard_state(hard_state(6, 2, 5), hard_state(7, 3, 5));
@@ -414,13 +414,13 @@ fn a_later_term_has_a_new_vote() {
 }
 
 #[test]
-#[should_panic(expected = "one vote in a term")]
-fn a_second_vote_in_a_term_ends_the_process() {
+#[should_panic(expected = "votes at most once per term")]
+fn hard_state_panics_on_second_vote_in_term() {
     check_hard_state(hard_state(6, 2, 5), hard_state(6, 3, 5));
 }
 
 #[test]
-#[should_panic(expected = "never goes back")]
-fn an_earlier_term_ends_the_process() {
+#[should_panic(expected = "the term must not decrease")]
+fn hard_state_panics_on_decreasing_term() {
     check_hard_state(hard_state(6, 2, 5), hard_state(5, 2, 5));
 }

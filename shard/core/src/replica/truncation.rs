@@ -1,9 +1,10 @@
-//! How much of a shard's log is kept.
+//! Raft log truncation (compaction).
 //!
-//! Owns the start of the log: entries that no member needs are deleted, and those that a slow or absent member needs
-//! stay up to a limit in entries and in bytes; beyond it that member gets a snapshot, and the entries after the
-//! snapshot stay until the member has them. Must never delete an entry that is not applied here. Applied rows and the
-//! deletion share one write-ahead log, in this order, so no crash keeps the deletion and loses the rows.
+//! Entries that no member needs are deleted. Those that a slow or absent member needs are kept up to a limit in entries
+//! and in bytes. Beyond it the member gets a snapshot, and the entries after the snapshot are kept until it has them.
+//!
+//! Only locally applied entries are deleted. Applied rows and the deletion go to the same write-ahead log in that
+//! order, so a crash cannot keep the deletion and lose the rows.
 
 use raft::StateRole;
 
@@ -16,7 +17,7 @@ const SAMPLE_TICKS: u32 = 20;
 /// Entries or bytes that make a truncation worthwhile at once.
 const BATCH_ENTRIES: u64 = 1024;
 const BATCH_BYTES: u64 = 1 << 20;
-/// Most entries of a shard deleted in one batch, so that no batch takes long.
+/// Maximum number of a shard's entries deleted in one batch, to bound the batch's latency.
 const DELETED_PER_BATCH_MAX: u64 = 4096;
 /// While a snapshot is in progress, a log may grow by the snapshot's own size plus this many times its limit in bytes.
 const RESERVE_FACTOR: u64 = 4;
@@ -53,8 +54,8 @@ impl RaftReplica {
         is_due
     }
 
-    /// Has the entries that no member needs deleted in this step, however few: a quiesced log does not age. True if there
-    /// are any.
+    /// Schedules the deletion of all unneeded entries in this step, however few, because a quiesced log does not age.
+    /// Returns true if there are any.
     pub(super) fn truncate_soon(&mut self) -> bool {
         let is_due = self.unneeded().min(self.applied) >= self.raw.store().cache.first_index();
         if is_due {
@@ -65,7 +66,7 @@ impl RaftReplica {
 
     /// Truncates the beginning of a long or old log if it is worthwhile.
     pub(super) fn truncate(&mut self, effects: &mut Effects) {
-        assert!(self.damage.is_none(), "the log of a damaged replica is needed for its repair");
+        assert!(self.damage.is_none(), "the log of a corrupt replica is needed for its repair");
         if !self.is_log_sample_due && !self.has_log_grown() {
             return;
         }
@@ -126,7 +127,7 @@ impl RaftReplica {
         needed.min().unwrap_or(u64::MAX)
     }
 
-    /// The index up to which the log must be deleted because of its size alone, with this fraction of the limits.
+    /// The index up to which the log must be truncated to fit its size limits divided by `part`.
     pub(super) fn over_cap(&self, part: u64) -> u64 {
         let cache = &self.raw.store().cache;
         let entries_max = self.config.log_entries_max / part;

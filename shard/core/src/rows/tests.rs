@@ -104,7 +104,7 @@ fn strict<T: PartialEq + std::fmt::Debug>(
 }
 
 #[test]
-fn values_round_trip_and_refuse_damage() {
+fn values_round_trip_and_reject_corruption() {
     strict(shard_row(), shard_row().encode(), ShardRow::decode);
     strict(vault_row(), vault_row().encode(), VaultRow::decode);
     let deleted = VaultRow { status: VaultStatus::Deleted, deleted_at_ns: 0x0102, ..vault_row() };
@@ -161,14 +161,14 @@ fn values_round_trip_and_refuse_damage() {
 }
 
 #[test]
-fn a_body_cannot_claim_more_than_it_holds() {
+fn body_with_excessive_count_is_rejected() {
     let mut body = encode_body(&[b"one".to_vec()]);
     body[1..5].copy_from_slice(&u32::MAX.to_be_bytes());
     assert!(decode_body(&body).is_err());
 }
 
 #[test]
-fn ranges_hold_their_rows_and_no_others() {
+fn key_ranges_contain_exactly_their_rows() {
     let shard = ShardId(3);
     let (first, end) = raft_shard_range(shard);
     for key in [raft_hard_state_key(shard), raft_local_key(shard), raft_entry_key(shard, u64::MAX)]
@@ -218,7 +218,7 @@ fn ranges_hold_their_rows_and_no_others() {
 const RETIRED: RetiredPage = RetiredPage { retired_height: 12, id: 3, height: 9 };
 
 #[test]
-fn keys_of_the_tree_family_name_their_kind() {
+fn tree_keys_identify_their_row_kind() {
     let vault = VaultRef::new(1, 2);
     let rows = [
         (tree_page_key(vault, 1, 9), Some(TreeRow::Page { id: 1, height: 9 })),
@@ -254,7 +254,7 @@ proptest! {
 }
 
 #[test]
-fn rows_are_the_golden_bytes() {
+fn row_encodings_match_golden_vectors() {
     let vault = VaultRef::new(0x0102, 0x0304);
     let shard = ShardId(0x0506);
     let state_key = b"\x02doc:1\0viewer\0user:a";
@@ -297,7 +297,7 @@ fn rows_are_the_golden_bytes() {
 }
 
 #[test]
-fn the_epoch_of_members_follows_only_where_there_is_one() {
+fn shard_row_encodes_epoch_only_if_nonzero() {
     let before = shard_row().encode();
     let mut row = shard_row();
     row.conf_state.epoch = 7;

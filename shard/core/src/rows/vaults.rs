@@ -1,7 +1,6 @@
-//! Rows of the `vaults` family: the progress of each vault and each shard on this replica.
+//! Rows of the `vaults` column family: the local progress of each vault and shard, and each shard's ownership table.
 //!
-//! Owns their bytes. Must never contain the rules by which they change. `shard/src/vault_blocks.rs` finds every row by its
-//! key, so it must know each kind.
+//! `shard/src/vault_blocks.rs` looks up every row by its key, so it must know each kind.
 //!
 //! `0x00 ‖ shard u64` -> [`ShardRow`]; `0x01 ‖ vault 16` -> [`VaultRow`];
 //! `0x02 ‖ shard u64 ‖ vault 16` -> [`OwnedRow`].
@@ -22,13 +21,13 @@ const VERSION_ENDED: u8 = 2;
 const VERSION_RETAINED: u8 = 3;
 /// Version of a vault row that ends with both of these and the age of its idempotency keys.
 const VERSION_AGED: u8 = 4;
-/// Version of the row of a released vault, which ends like the one before it; here each field may be 0. Not the next
-/// number, so that no row of another kind becomes one of these by a single step.
+/// Version of a released vault's row. It has the same fields as the previous version, but each may be 0. The number
+/// skips one, so that an off-by-one in the version cannot turn another row into a released one.
 const VERSION_RELEASED: u8 = 6;
 const TAG_SHARD: u8 = 0;
 const TAG_VAULT: u8 = 1;
 const TAG_OWNED: u8 = 2;
-/// Most replicas, voters or learners in one shard's row.
+/// Maximum number of replicas, voters or learners in a shard's row.
 pub(crate) const MEMBERS_MAX: usize = 1024;
 const ANCHOR_BYTES_MAX: usize = 4096;
 
@@ -37,7 +36,7 @@ const ANCHOR_BYTES_MAX: usize = 4096;
 pub struct ShardRow {
     /// Index of the last applied entry.
     pub applied_index: u64,
-    /// Its term.
+    /// Term of the last applied entry.
     pub applied_term: u64,
     /// Voters and learners, as of that entry.
     pub conf_state: ConfState,
@@ -46,7 +45,7 @@ pub struct ShardRow {
 }
 
 impl ShardRow {
-    /// The row's value.
+    /// Encodes the row's value.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + 16 * self.replicas.len());
         let mut writer = Writer::new(&mut out);
@@ -71,9 +70,9 @@ impl ShardRow {
         out
     }
 
-    /// Reads a row's value. Errors on an unknown version, a count over the limit, or bytes left over.
+    /// Decodes the row's value. Fails on an unknown version, a count over the limit, or trailing bytes.
     pub fn decode(value: &[u8]) -> Result<ShardRow, DecodeError> {
-        let mut reader = Reader::versioned(value, VERSION, "group row version")?;
+        let mut reader = Reader::versioned(value, VERSION, "shard row version")?;
         let applied_index = reader.u64("applied index")?;
         let applied_term = reader.u64("applied term")?;
         let mut conf_state = ConfState {
@@ -107,7 +106,7 @@ fn read_epoch(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
 }
 
 fn member_count(len: usize) -> u16 {
-    assert!(len <= MEMBERS_MAX, "shards have few members");
+    assert!(len <= MEMBERS_MAX, "too many members in one shard");
     len as u16
 }
 
@@ -120,27 +119,27 @@ fn members(reader: &mut Reader<'_>, field: &'static str) -> Result<Vec<u64>, Dec
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum VaultStatus {
-    /// Reads and writes.
+    /// Accepts reads and writes.
     Active = 0,
-    /// Reads only.
+    /// Accepts only reads.
     ReadOnly = 1,
-    /// Neither; the row prevents the vault's number from being used again.
+    /// Deleted and unavailable. The row prevents reuse of the vault's ID.
     Deleted = 2,
     /// Deleted, and all its other rows are removed permanently.
     Purged = 3,
-    /// Neither: it gets the blocks of a snapshot, and its state is that of an earlier time until it has all.
+    /// Unavailable while its blocks are restored from a snapshot. Its state is outdated until the restore completes.
     Restoring = 4,
-    /// Neither: its shard lost its majority, and no recovery block says so yet.
+    /// Unavailable because its shard lost its quorum, until a recovery block records that.
     Recovering = 5,
 }
 
 impl VaultStatus {
-    /// True if clients get the answer that the vault is deleted, even if some of its data is still stored.
+    /// True if clients see the vault as deleted, even if some of its data is still stored.
     pub fn is_deleted(self) -> bool {
         matches!(self, VaultStatus::Deleted | VaultStatus::Purged)
     }
 
-    /// True while the vault waits for a block that says where its chain comes from.
+    /// True while the vault is unavailable, waiting for the recovery block that ends a restore or a quorum recovery.
     pub fn is_closed(self) -> bool {
         matches!(self, VaultStatus::Restoring | VaultStatus::Recovering)
     }
@@ -187,12 +186,12 @@ pub struct VaultRow {
     pub deleted_at_ns: u64,
     /// How many of the vault's newest blocks stay readable, set at its creation; 0 keeps them all.
     pub retention_blocks: u64,
-    /// The owner released the vault, and no shard has adopted it here since. Nothing changes it until then.
+    /// The owner released the vault, and no local shard has adopted it since. The vault is frozen until then.
     pub is_released: bool,
 }
 
 impl VaultRow {
-    /// The line of the owner's table that belongs to this row.
+    /// The row in the owner's ownership table that corresponds to this row.
     pub fn owned_row(&self) -> OwnedRow {
         match self.is_released {
             true => OwnedRow { owner_epoch: self.owner_epoch.next(), state: OwnedState::Released },
@@ -200,20 +199,21 @@ impl VaultRow {
         }
     }
 
-    /// What the row says against itself; `None` if it can be used. Rows come from disk and from other nodes, and the state
-    /// machine relies on this. Not for purged vaults, whose floors are above the tip.
+    /// Describes the first inconsistency within the row, or returns `None` if it is valid. Rows come from disk and from
+    /// other nodes, and the state machine relies on this check. Does not apply to purged vaults, whose floors are above
+    /// the tip.
     pub fn contradiction(&self) -> Option<&'static str> {
         let rules = [
-            (self.log_size.checked_sub(1) == Some(self.height), "its block log has another size"),
-            (self.tree_anchor.height <= self.height, "its state tree is of a later block"),
-            (self.history_floor <= self.height, "its history begins after the last block"),
+            (self.log_size.checked_sub(1) == Some(self.height), "vault log size does not match its height"),
+            (self.tree_anchor.height <= self.height, "vault tree anchor is beyond the tip"),
+            (self.history_floor <= self.height, "vault history floor is beyond the tip"),
             (
                 self.session_floor_height <= self.log_size,
-                "its session floor is after the next block",
+                "vault session floor is beyond the next block",
             ),
             (
                 self.session_rows == 0 || self.session_floor_height <= self.height,
-                "its idempotency keys begin after the last block",
+                "vault has idempotency keys but its session floor is beyond the tip",
             ),
         ];
         rules.into_iter().find(|(holds, _)| !holds).map(|(_, what)| what)
@@ -234,7 +234,7 @@ impl VaultRow {
         }
     }
 
-    /// The row's value.
+    /// Encodes the row's value.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(320);
         let mut writer = Writer::new(&mut out);
@@ -275,8 +275,8 @@ impl VaultRow {
         out
     }
 
-    /// Reads a row's value. Errors on an unknown version or status, on a deletion time of a vault that is not deleted,
-    /// or bytes left over.
+    /// Decodes the row's value. Fails on an unknown version or status, a deletion time on a vault that is not deleted,
+    /// or trailing bytes.
     pub fn decode(value: &[u8]) -> Result<VaultRow, DecodeError> {
         let mut reader = Reader::new(value);
         let field = "vault row version";
@@ -317,14 +317,14 @@ impl VaultRow {
             let is_needed = version == VERSION_ENDED;
             let is_ended = row.deleted_at_ns > 0;
             if is_needed && !is_ended || is_ended && !row.status.is_deleted() {
-                let rule = "is that of a deleted vault";
+                let rule = "must be set only for a deleted vault";
                 return Err(DecodeError::Invalid { field: "deletion time", rule });
             }
         }
         if version >= VERSION_AGED {
             row.session_age_ns = reader.u64("age of idempotency keys")?;
             if row.session_age_ns == 0 && version == VERSION_AGED {
-                let (field, rule) = ("age of idempotency keys", "must not be 0 where it is kept");
+                let (field, rule) = ("age of idempotency keys", "must not be written as 0");
                 return Err(DecodeError::Invalid { field, rule });
             }
         }
@@ -333,17 +333,17 @@ impl VaultRow {
     }
 }
 
-/// The row of a vault, if it has one here.
+/// Reads a vault's row, if it is stored locally.
 pub(crate) fn stored_vault_row(
     view: &dyn StateView,
     vault: VaultRef,
 ) -> Result<Option<VaultRow>, ReadFault> {
-    let corrupt = |_| ReadFault::Corrupt { what: "a vault row is malformed" };
+    let corrupt = |_| ReadFault::Corrupt { what: "malformed vault row" };
     let value = view.get(Family::Vaults, &vault_row_key(vault))?;
     value.map(|value| VaultRow::decode(&value).map_err(corrupt)).transpose()
 }
 
-/// The row of a vault that has one here, even if it is purged and nothing else is left.
+/// Reads a locally stored vault's row, even if the vault is purged.
 pub fn stored_row(view: &dyn StateView, vault: VaultRef) -> Result<VaultRow, QueryError> {
     stored_vault_row(view, vault)?.ok_or(QueryError::UnknownVault)
 }
@@ -352,7 +352,7 @@ pub fn stored_row(view: &dyn StateView, vault: VaultRef) -> Result<VaultRow, Que
 pub(crate) fn read_retention_blocks(reader: &mut Reader<'_>) -> Result<u64, DecodeError> {
     let field = "retention blocks";
     match reader.u64(field)? {
-        0 => Err(DecodeError::Invalid { field, rule: "is at least one where it is written" }),
+        0 => Err(DecodeError::Invalid { field, rule: "must not be written as 0" }),
         blocks => Ok(blocks),
     }
 }
@@ -375,11 +375,11 @@ fn status(code: u8) -> Result<VaultStatus, DecodeError> {
 pub enum OwnedState {
     /// The shard owns the vault.
     Active = 0,
-    /// The shard released the vault; this is the epoch of the next owner, whoever it is.
+    /// The shard released the vault. The row's epoch is that of the next owner.
     Released = 1,
 }
 
-/// An entry in a shard's owned table.
+/// A row of a shard's ownership table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OwnedRow {
     /// The epoch in which the shard owns the vault, or from which it no longer does.
@@ -389,7 +389,7 @@ pub struct OwnedRow {
 }
 
 impl OwnedRow {
-    /// The row's value.
+    /// Encodes the row's value.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(10);
         out.push(VERSION);
@@ -398,7 +398,7 @@ impl OwnedRow {
         out
     }
 
-    /// Reads a row's value. Errors on an unknown version or state, or a wrong length.
+    /// Decodes the row's value. Fails on an unknown version or state, or a wrong length.
     pub fn decode(value: &[u8]) -> Result<OwnedRow, DecodeError> {
         let mut reader = Reader::versioned(value, VERSION, "owned row version")?;
         let owner_epoch = OwnerEpoch(reader.u64("owner epoch")?);
@@ -410,8 +410,8 @@ impl OwnedRow {
         Ok(OwnedRow { owner_epoch, state })
     }
 
-    /// True if the shard has adopted the vault, and `row` is still that of an earlier owner. Both change together, so the
-    /// adopted one was lost.
+    /// True if the shard has adopted the vault but `row` is still that of an earlier owner. Both rows change together,
+    /// so the updated vault row was lost.
     pub fn is_after(&self, row: &VaultRow) -> bool {
         self.state == OwnedState::Active && row.owner_epoch < self.owner_epoch
     }
@@ -452,18 +452,18 @@ pub fn vault_rows_range() -> (Vec<u8>, Vec<u8>) {
     (vec![TAG_VAULT], vec![TAG_VAULT + 1])
 }
 
-/// Key of a vault in a shard's owned table.
+/// Key of a vault in a shard's ownership table.
 pub fn owned_row_key(shard: ShardId, vault: VaultRef) -> Vec<u8> {
     [&[TAG_OWNED][..], &shard.0.to_be_bytes(), &vault.to_bytes()].concat()
 }
 
-/// The vault that a key of an owned table names; `None` for a key of another kind.
+/// The vault in an ownership table key; `None` for a key of another kind.
 pub fn split_owned_row_key(key: &[u8]) -> Option<VaultRef> {
     let vault = key.strip_prefix(&[TAG_OWNED])?.get(8..)?;
     if vault.len() == VaultRef::LEN { VaultRef::from_prefix(vault) } else { None }
 }
 
-/// The range (first key, end) of a shard's owned table.
+/// The range (first key, end) of a shard's ownership table.
 pub fn owned_rows_range(shard: ShardId) -> (Vec<u8>, Vec<u8>) {
     let first = [&[TAG_OWNED][..], &shard.0.to_be_bytes()].concat();
     let end = prefix_end(&first);

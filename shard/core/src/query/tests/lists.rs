@@ -161,7 +161,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn lists_of_every_height_are_those_of_a_model(
+    fn lists_match_model_at_every_height(
         blocks in prop::collection::vec(prop::collection::vec(change(), 1..4), 1..14),
         items_max in 1..6usize,
         rows_max in 1..60usize,
@@ -177,7 +177,7 @@ proptest! {
 }
 
 #[test]
-fn every_height_of_a_long_history_reads_as_it_was() {
+fn lists_match_model_over_long_history() {
     // Each key changes more often than a list reads its rows one by one.
     let changes = |height: usize| {
         (0..5).flat_map(move |step| {
@@ -201,7 +201,7 @@ fn every_height_of_a_long_history_reads_as_it_was() {
 }
 
 #[test]
-fn what_came_after_a_height_does_not_make_a_page_of_it_endless() {
+fn historical_page_reads_bounded_rows_despite_later_writes() {
     const LATER: usize = 9_000;
     let mut machine = Machine::new();
     let names = ["doc:a", "doc:z"];
@@ -236,7 +236,7 @@ fn what_came_after_a_height_does_not_make_a_page_of_it_endless() {
 }
 
 #[test]
-fn entities_at_the_tip_come_in_whole_pages_whatever_is_passed_over() {
+fn tip_entity_page_ignores_row_limit_when_skipping_expired() {
     let mut machine = Machine::new();
     let until = START_S + 10;
     let mut operations: Vec<Operation> =

@@ -1,4 +1,4 @@
-//! False messages of other nodes: about their identity, their terms and indexes, and the entries in their logs.
+//! Forged and invalid peer messages: wrong sender, impossible terms and indexes, and bad entries.
 
 use ledger_types::{OwnerEpoch, ReplicaId, VaultRef};
 use raft::eraftpb::{ConfChangeSingle, ConfChangeV2, Entry};
@@ -37,7 +37,7 @@ fn append(entry: Entry) -> (Option<MessageFault>, u64) {
 }
 
 #[test]
-fn a_member_speaks_only_from_its_own_node() {
+fn message_must_come_from_the_members_node() {
     let message = Message { from: 2, to: 1, term: 6, ..Message::default() };
     for kind in [MessageType::MsgAppend, MessageType::MsgHeartbeat, MessageType::MsgRequestVote] {
         let mut message = message.clone();
@@ -53,7 +53,7 @@ fn a_member_speaks_only_from_its_own_node() {
 }
 
 #[test]
-fn nobody_else_leads_while_a_member_is_heard_leading() {
+fn other_leaders_are_rejected_while_current_leader_is_active() {
     let mut replica = replica();
     report(&mut replica, 2, MessageType::MsgHeartbeat, |_| {});
     // Another member in the same term, and an unknown peer in a later one.
@@ -109,7 +109,7 @@ fn word(replica: &mut RaftReplica, payload: Vec<u8>) -> Effects {
 }
 
 #[test]
-fn an_unknown_peer_that_leads_on_is_believed_when_no_member_names_a_leader() {
+fn unknown_leader_is_eventually_accepted_if_no_member_names_one() {
     let mut replica = replica();
     let mut ticks = 0;
     while replica.status().term == 5 {
@@ -120,18 +120,18 @@ fn an_unknown_peer_that_leads_on_is_believed_when_no_member_names_a_leader() {
         word(&mut replica, [&[0, 2][..], &[0; 16]].concat());
         replica.tick(0, &Default::default(), &Default::default());
         ticks += 1;
-        assert!(ticks < 100, "it is kept away for good");
+        assert!(ticks < 100, "the unknown leader is locked out permanently");
     }
     assert!(ticks > 50, "after {ticks} ticks");
 }
 
 #[test]
-fn terms_that_nobody_can_have_counted_to_are_not_believed() {
+fn implausibly_high_terms_are_rejected() {
     let year_2026 = Now { wall_ns: 1_797_000_000_000_000_000, ..Now::default() };
     assert!(counted_max(Now::default()) >= 1 << 32);
-    assert!(counted_max(year_2026) < u64::MAX / 64, "there is room behind it");
+    assert!(counted_max(year_2026) < u64::MAX / 64, "the limit leaves headroom");
     let next_ms = Now { wall_ns: year_2026.wall_ns + 1_000_000, ..year_2026 };
-    assert!(counted_max(next_ms) > counted_max(year_2026) + 10_000, "it moves on by itself");
+    assert!(counted_max(next_ms) > counted_max(year_2026) + 10_000, "the limit grows with time");
     let mut replica = replica();
     let max = counted_max(Now::default());
     for term in [max + 1, u64::MAX / 2, u64::MAX] {
@@ -141,7 +141,7 @@ fn terms_that_nobody_can_have_counted_to_are_not_believed() {
 }
 
 #[test]
-fn an_entry_enters_the_log_only_whole_and_known() {
+fn entry_must_be_intact_and_decodable() {
     let good = entry();
     assert_eq!(append(good.clone()), (None, 6));
     let unsealed = Entry { context: Vec::new(), ..good.clone() };
@@ -170,7 +170,7 @@ fn an_entry_enters_the_log_only_whole_and_known() {
 }
 
 #[test]
-fn every_bit_of_an_entry_that_changes_on_the_way_is_noticed_or_harmless() {
+fn entry_bit_flips_are_detected_or_harmless() {
     let bytes = entry().encode_to_vec();
     for bit in 0..8 * bytes.len() {
         let mut bytes = bytes.clone();
@@ -184,7 +184,7 @@ fn every_bit_of_an_entry_that_changes_on_the_way_is_noticed_or_harmless() {
 }
 
 #[test]
-fn a_change_of_members_that_does_not_fit_changes_nothing() {
+fn invalid_membership_change_has_no_effect() {
     let mut replica = replica();
     let everybody = (1..=3).map(|node_id| ConfChangeSingle { node_id, change_type: 1 });
     let change = ConfChangeV2 { transition: 2, changes: everybody.collect(), context: Vec::new() };
@@ -205,7 +205,7 @@ fn a_change_of_members_that_does_not_fit_changes_nothing() {
 }
 
 #[test]
-fn a_leader_whose_entries_cannot_be_taken_is_not_followed_for_ever() {
+fn leader_with_invalid_entries_is_eventually_ignored() {
     let mut replica = replica();
     // Messages arrive at time 0, so the vote embargo plays no part.
     let now_ms = crate::lease::VOTE_EMBARGO_MS;
@@ -233,7 +233,7 @@ fn a_leader_whose_entries_cannot_be_taken_is_not_followed_for_ever() {
 }
 
 #[test]
-fn a_log_that_is_braked_grows_ever_slower_and_never_stands_still() {
+fn throttle_slows_log_growth_but_never_stops_it() {
     let room = LogRoom { free: 750 << 20, full: 1000 << 20 };
     let mut pace = Pace::default().next(room.free - 1, Some(room));
     assert_eq!(pace, Pace::Free);
@@ -258,7 +258,7 @@ fn a_log_that_is_braked_grows_ever_slower_and_never_stands_still() {
 }
 
 #[test]
-fn every_part_of_a_message_is_under_its_checksum() {
+fn message_checksum_covers_every_field() {
     let message = RaftMessage {
         shard: ShardId(1),
         from: ReplicaId(2),

@@ -229,7 +229,7 @@ fn lease_ends_with_term_role_replica_or_intact_state() {
         |node| node.wait(25 * TICK_MS),
         |node| node.step(Input::Stop { shard: SHARD, replica_id: ReplicaId(1) }),
         |node| {
-            // raft has forgotten who is active, so the damage starts no transfer.
+            // raft-rs has reset its activity flags, so the corruption triggers no leadership transfer.
             node.wait(12 * TICK_MS);
             assert!(node.lease.is_some());
             node.step(Input::Damaged { shard: SHARD, is_stopped: false });

@@ -1,4 +1,4 @@
-//! Which changes of members a leader proposes, and what they leave when they are committed.
+//! Which membership changes a leader proposes, and their effect once committed.
 
 use super::*;
 use crate::CoreConfig;
@@ -38,7 +38,7 @@ fn joint(promote: &[u64], remove: &[u64]) -> MemberChange {
 }
 
 #[test]
-fn an_epoch_is_noted_and_no_change_follows_a_lower_one() {
+fn change_records_epoch_and_rejects_lower_one() {
     let mut replica = leader(&[1, 2, 3], &[]);
     let before = replica.conf_state();
     let noted = commit(&mut replica, 5, &MemberChange::Follow);
@@ -50,7 +50,7 @@ fn an_epoch_is_noted_and_no_change_follows_a_lower_one() {
     assert_eq!(commit(&mut replica, 5, &added).map(|conf| conf.learners), Ok(vec![9]));
     assert_eq!(commit(&mut replica, 4, &MemberChange::RemoveLearner(ReplicaId(9))), Err(()));
     assert!(commit(&mut replica, 6, &joint(&[9], &[])).is_ok_and(|conf| conf.epoch == 6));
-    let left = commit(&mut replica, 1, &MemberChange::LeaveJoint).expect("there is no way back");
+    let left = commit(&mut replica, 1, &MemberChange::LeaveJoint).expect("leaving a joint configuration needs no epoch");
     assert_eq!((left.voters, left.epoch), (vec![1, 2, 3, 9], 6));
 }
 
@@ -70,7 +70,7 @@ fn conf_change_beyond_the_member_limit_changes_nothing() {
 }
 
 #[test]
-fn voters_only_leave_only_come_or_are_all_exchanged() {
+fn joint_change_removes_adds_or_replaces_all_voters() {
     for (promote, remove, voters) in [
         (&[][..], &[2, 3][..], &[1][..]),
         (&[4, 5], &[], &[1, 2, 3, 4, 5]),
@@ -82,16 +82,16 @@ fn voters_only_leave_only_come_or_are_all_exchanged() {
         assert_eq!((&conf.voters[..], &conf.voters_outgoing[..]), (voters, &[1, 2, 3][..]));
         let is_leaving = remove.contains(&1);
         assert_eq!(commit(&mut replica, 1, &MemberChange::LeaveJoint).is_err(), is_leaving);
-        assert_eq!(replica.raw.raft.state, StateRole::Leader, "it can still hand over");
+        assert_eq!(replica.raw.raft.state, StateRole::Leader, "it can still transfer leadership");
     }
 }
 
 #[test]
-fn what_would_harm_the_shard_is_not_proposed() {
+fn invalid_changes_are_not_proposed() {
     for (change, why) in [
         (joint(&[], &[]), "nothing changes"),
         (joint(&[], &[1, 2, 3]), "nobody is left"),
-        (joint(&[4], &[1]), "the leader can hand over first"),
+        (joint(&[4], &[1]), "the leader can transfer leadership first"),
         (joint(&[6], &[2]), "6 is no learner"),
         (joint(&[4], &[5]), "5 is no voter"),
         (MemberChange::LeaveJoint, "it is not joint"),
@@ -114,7 +114,7 @@ fn changes_of_earlier_builds_have_no_epoch() {
 }
 
 #[test]
-fn a_replica_that_lost_its_state_follows_the_members_that_the_metadata_names() {
+fn replica_without_state_follows_members_from_metadata() {
     let mut boot = ReplicaBoot::new_shard(SHARD, ReplicaId(1), table([1]));
     boot.conf_state = ConfState::default();
     let mut replica = RaftReplica::new(boot, &CoreConfig::default());
@@ -132,5 +132,5 @@ fn a_replica_that_lost_its_state_follows_the_members_that_the_metadata_names() {
 
     let mut sound = leader(&[1, 2], &[]);
     sound.name_members(&table([1, 3]));
-    assert_eq!(sound.status().replicas, table([1, 2]), "it believes its own state");
+    assert_eq!(sound.status().replicas, table([1, 2]), "it trusts its own state");
 }

@@ -49,9 +49,9 @@ fn log(bytes: u64) -> Log {
 }
 
 #[test]
-fn the_log_may_grow_with_the_snapshot_and_as_far_as_it_has_come() {
+fn log_limit_grows_with_snapshot_size_and_progress() {
     let mut offers = sent(10_000 * MIB);
-    assert_eq!(offers.room(RESERVE), None, "writes never wait for one that has not begun");
+    assert_eq!(offers.room(RESERVE), None, "writes are not throttled before the transfer starts");
     let id = SnapshotId([1; 16]);
     offers.progress(id, (1, 0));
     let growth = 10_000 * MIB + RESERVE;
@@ -65,13 +65,13 @@ fn the_log_may_grow_with_the_snapshot_and_as_far_as_it_has_come() {
 }
 
 #[test]
-fn what_follows_a_snapshot_is_kept_until_the_member_has_it() {
+fn log_after_snapshot_is_kept_until_member_catches_up() {
     let mut offers = sent(MIB);
     assert_eq!(offers.lowest_floor(), 100);
     let tick = |offers: &mut Offers, matched| offers.tick(&log(0), |_| Some(matched));
     assert!(tick(&mut offers, 0).is_empty());
     assert!(tick(&mut offers, 100).is_empty());
-    assert_eq!(offers.take_releases(), [SnapshotId([1; 16])], "the files have served");
+    assert_eq!(offers.take_releases(), [SnapshotId([1; 16])], "the files are no longer needed");
     assert_eq!((offers.lowest_floor(), offers.sent_index(TO)), (100, 0));
     assert!(offers.room(RESERVE).is_some(), "it must not be left behind now");
     for matched in [300, 999] {
@@ -79,11 +79,11 @@ fn what_follows_a_snapshot_is_kept_until_the_member_has_it() {
         assert_eq!(offers.lowest_floor(), matched);
     }
     assert!(tick(&mut offers, 1000).is_empty());
-    assert!(offers.is_empty(), "it is as near as any member");
+    assert!(offers.is_empty(), "the member has caught up");
 }
 
 #[test]
-fn a_member_that_stops_to_follow_keeps_the_log_no_longer() {
+fn stalled_member_stops_pinning_the_log() {
     let mut offers = sent(MIB);
     for _ in 0..=IDLE_TICKS_MAX {
         assert!(!offers.is_empty());
@@ -94,7 +94,7 @@ fn a_member_that_stops_to_follow_keeps_the_log_no_longer() {
 }
 
 #[test]
-fn an_offer_that_raft_waits_for_outlives_the_repair() {
+fn offer_awaited_by_raft_outlives_the_repair() {
     let mut offers = sent(MIB);
     offers.want_repair(TO, 50);
     offers.end_repair(TO, true);
@@ -120,11 +120,11 @@ fn ticks_until_given_up(mut offers: Offers, log_bytes: u64) -> u64 {
             return tick;
         }
     }
-    unreachable!("it is given up some time");
+    unreachable!("the offer eventually times out");
 }
 
 #[test]
-fn who_waits_for_its_turn_gets_a_newer_snapshot_once_the_log_is_too_large() {
+fn offer_times_out_sooner_when_log_is_too_large() {
     let bytes = 1000 * MIB;
     assert_eq!(ticks_until_given_up(sent(bytes), 0), 24_000 + bytes / BYTES_PER_TICK_MIN);
     assert_eq!(ticks_until_given_up(sent(bytes), bytes), u64::from(IDLE_TICKS_MAX));
@@ -135,7 +135,7 @@ fn who_waits_for_its_turn_gets_a_newer_snapshot_once_the_log_is_too_large() {
 }
 
 #[test]
-fn a_slow_transfer_is_waited_for_as_long_as_bytes_come() {
+fn slow_transfer_does_not_time_out_while_it_progresses() {
     let mut offers = sent(1000 * MIB);
     for step in 0..100 {
         offers.progress(SnapshotId([1; 16]), (0, step + 1));
