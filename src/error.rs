@@ -1,6 +1,6 @@
-//! Why a request fails.
+//! Request errors and their messages.
 //!
-//! Owns the failures and their texts; `status` has the only mapping to gRPC. Must never say how a failure is handled.
+//! The `status` submodule contains the only mapping to gRPC. Handling an error is left to the caller.
 
 mod status;
 
@@ -24,12 +24,12 @@ pub(crate) use status::{of_transport, reported_leader};
 /// `ErrorInfo.domain` of every failure.
 pub const ERROR_DOMAIN: &str = "ledger.v1";
 
-/// The header in which a client states the largest answer that it accepts, in bytes.
+/// The header in which a client sets its maximum response size, in bytes.
 pub(crate) const ANSWER_BYTES: &str = "x-ledger-answer-bytes-max";
 
 /// Why a request failed.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum Failure {
     /// A field is missing or malformed.
     #[error("{problem}")]
@@ -38,7 +38,7 @@ pub enum Failure {
         field: String,
         problem: String,
     },
-    #[error("{field} has {actual}, beyond the limit {limit} of {max}")]
+    #[error("{field} exceeds the limit {limit}: got {actual}, maximum {max}")]
     Limit {
         field: String,
         /// The limit's name in `GetServerInfo`.
@@ -46,13 +46,13 @@ pub enum Failure {
         actual: u64,
         max: u64,
     },
-    #[error("the request message is larger than request_bytes_max, {max} bytes")]
+    #[error("request message exceeds request_bytes_max ({max} bytes)")]
     RequestTooLarge { max: u64 },
-    #[error("the request message cannot be decoded")]
+    #[error("failed to decode the request message")]
     Malformed,
-    #[error("page_token is not one that this query was given")]
+    #[error("page_token is invalid for this query")]
     PageToken,
-    #[error("there is no such namespace")]
+    #[error("the namespace does not exist")]
     UnknownNamespace,
     #[error("vault {0} does not exist")]
     UnknownVault(VaultRef),
@@ -62,11 +62,11 @@ pub enum Failure {
     DeletedNamespace,
     #[error("the namespace has {vaults} vaults; delete them first")]
     NamespaceNotEmpty {
-        /// How many. Counting stops at a bound, which then stands for that many or more.
+        /// Number of vaults. Counting stops at a cap, so the actual number may be higher.
         vaults: u64,
     },
     #[error(
-        "not all nodes support feature level {level}; update or start these, then retry: {nodes}"
+        "not all nodes support feature level {level}; upgrade or start these nodes, then retry: {nodes}"
     )]
     FeatureLevelUnknown {
         level: u8,
@@ -74,20 +74,20 @@ pub enum Failure {
         nodes: String,
     },
     #[error(
-        "this needs a higher feature level of the cluster; once every node has the new release, run \
-         `ledger-cli cluster raise-feature-level`"
+        "the request requires a higher cluster feature level; after upgrading all nodes, run `ledger-cli cluster \
+         raise-feature-level`"
     )]
     FeatureLevelTooLow,
-    /// A change of nodes or shards that cannot be made.
+    /// The planner rejected a change to nodes or shards.
     #[error(transparent)]
     ChangeRefused(#[from] PlanRefusal),
-    #[error("block {height} has no such transaction; it has {count}")]
+    #[error("transaction not found in block {height}, which has {count} transactions")]
     NoSuchTransaction { height: u64, count: u64 },
-    #[error("{0:?} is not a service whose health is known")]
+    #[error("unknown health check service {0:?}")]
     UnknownService(String),
     #[error("namespace name {0:?} is taken")]
     NameTaken(String),
-    #[error("namespace 0 belongs to the cluster and cannot be written")]
+    #[error("namespace 0 is the system namespace and is read-only")]
     SystemNamespace,
     #[error("shard {shard} {}", match leader {
         Some(_) => "is led by another node",
@@ -102,7 +102,7 @@ pub enum Failure {
         "this node cannot confirm with a quorum that its replica of shard {shard} is current; retry on another node"
     )]
     NoQuorum { shard: ShardId },
-    #[error("the vault is owned by another shard or under another epoch")]
+    #[error("the vault's owning shard or owner epoch has changed")]
     WrongShard {
         /// The epoch that the owner reported.
         owner_epoch: Option<OwnerEpoch>,
@@ -112,118 +112,118 @@ pub enum Failure {
     #[error("the node is draining")]
     Draining,
     #[error(
-        "the outcome of the write is unknown; repeat it with the same idempotency key or sequence"
+        "the outcome of the write is unknown; retry with the same idempotency key or sequence"
     )]
     OutcomeUnknown,
-    #[error("too much is in flight")]
+    #[error("the node is overloaded: too many requests in flight")]
     Overloaded,
-    #[error("requests of this connection have all the memory that is left for them")]
+    #[error("connection exceeded its share of the request memory limit ({max} bytes)")]
     NoMemory { max: u64 },
-    #[error("namespace {namespace} asks this node for more than {max} operations in a second")]
+    #[error("namespace {namespace} exceeded the rate limit of {max} operations per second on this node")]
     RateLimited {
         namespace: NamespaceId,
         max: u64,
         /// How long to wait before a retry.
         after: Duration,
     },
-    #[error("namespace {namespace} has as much under way as {limit} allows, {max}")]
+    #[error("namespace {namespace} reached the limit {limit} ({max}); retry later")]
     NamespaceBusy {
         namespace: NamespaceId,
         /// The limit's name in `GetServerInfo`.
         limit: &'static str,
         max: u64,
     },
-    #[error("this node serves {max} watching streams and no more ({limit}); ask another node")]
+    #[error("too many watch streams: this node's limit {limit} is {max}; retry on another node")]
     TooManyWatches {
         /// `watches_per_node_max` or `watches_per_client_max`.
         limit: &'static str,
         max: u64,
     },
-    #[error("the stream was not read for too long; open it again at height {resume_height}")]
+    #[error("the watch was not read in time; reopen it at height {resume_height}")]
     SlowWatcher {
         /// The first block that may not have been reported completely.
         resume_height: u64,
     },
-    #[error("this node serves {max} streams of data and no more ({limit}); ask another node")]
+    #[error("too many data streams: this node's limit {limit} is {max}; retry on another node")]
     TooManyStreams {
         /// `data_streams_per_node_max` or `data_streams_per_client_max`.
         limit: &'static str,
         max: u64,
     },
-    /// Nothing arrived on a stream for too long. Everything that arrived before was answered.
+    /// The stream hit its idle timeout. All earlier requests got a response.
     #[error(
-        "nothing came on the stream for {STREAM_IDLE_MS_MAX} ms; open another when there is something to send"
+        "the stream was idle for {STREAM_IDLE_MS_MAX} ms; open a new one to continue"
     )]
     IdleStream,
-    #[error("the stream was not read for {STREAM_IDLE_MS_MAX} ms; open another to go on")]
+    #[error("the stream was not read for {STREAM_IDLE_MS_MAX} ms; open a new one to continue")]
     UnreadStream,
-    /// The request was corrupted on its way from another node. Nothing was done.
-    #[error("the request changed on its way between two nodes")]
+    /// The request was corrupted in transit from another node and was not executed.
+    #[error("the request was corrupted in transit between nodes (checksum mismatch)")]
     Damaged,
     #[error(
-        "the answer has more than {max} bytes; ask for less, or name more in the metadata {ANSWER_BYTES} if the client takes it"
+        "the response exceeds {max} bytes; request less data, or raise the limit with the metadata {ANSWER_BYTES}"
     )]
     BeyondClient { max: u64 },
-    #[error("client_id can be used only with its secret in the metadata {CLIENT_SECRET}")]
+    #[error("client_id requires its secret in the metadata {CLIENT_SECRET}")]
     WrongClientSecret,
     #[error(
-        "the cluster is closed, and {identity} may not do this{}: it needs {}",
+        "permission denied for {identity}{}: requires {}",
         scope.map(|scope| format!(" on {scope}")).unwrap_or_default(),
         needed(*permission)
     )]
     NotPermitted {
         identity: String,
         permission: Permission,
-        /// What the request names.
+        /// The scope that the request refers to.
         scope: Option<AccessScope>,
     },
     #[error("{0}")]
     AccessRefused(String),
-    #[error("the answer is larger than {limit} ({max}); ask for pages")]
+    #[error("the response exceeds {limit} ({max}); use pagination")]
     AnswerTooLarge { limit: &'static str, max: u64 },
-    /// The deadline passed, and nothing was changed.
-    #[error("the deadline passed before the request was executed")]
+    /// The deadline expired, and nothing was changed.
+    #[error("deadline exceeded before the request was executed")]
     Deadline,
-    #[error("the height is not available: heights {floor} to {tip} are")]
+    #[error("the height is not available; available heights are {floor} to {tip}")]
     HeightUnavailable { floor: u64, tip: u64 },
     #[error(
-        "client uses {contract} in this vault and must keep to it; its last sequence is {last}"
+        "the client uses {contract} in this vault and cannot switch; its last sequence is {last}"
     )]
     ContractMixed { contract: &'static str, last: u64 },
     #[error("vault {0} cannot be served by this node")]
     VaultUnavailable(VaultRef),
-    #[error("{counted} voters of the shard cosigned the checkpoint in time, {required} must")]
+    #[error("only {counted} voters cosigned the checkpoint in time; {required} are required")]
     NotCosigned { counted: usize, required: usize, is_outdated: bool },
-    #[error("the node's disk has {free} bytes left, and the last {min} are not for this")]
+    #[error("insufficient disk space: {free} bytes are free and {min} are reserved")]
     DiskSpace { free: u64, min: u64 },
     #[error(
-        "most nodes of shard {shard} have no room on their disks for new data; deletions go on"
+        "a quorum of shard {shard} lacks disk space for new data; deletions are still accepted"
     )]
     NoRoom { shard: ShardId },
-    /// The method is published, but this kind of cluster achieves the same by other means.
+    /// The method is in the published API, but this implementation provides the function in another way.
     #[error("{method} is not offered: {why}")]
     NotOffered {
         /// `Service/Method`, or the service if none of its methods is served under that name.
         method: &'static str,
         why: &'static str,
     },
-    #[error("the store could not be read: {0}")]
+    #[error("failed to read the store: {0}")]
     Store(String),
     /// A file outside the store could not be written.
-    #[error("the node {0}")]
+    #[error("file error on the node: {0}")]
     File(String),
     /// The node violated one of its own invariants.
     #[error("{0}")]
     Internal(&'static str),
-    /// Another node's answer to the forwarded request.
+    /// The error that another node returned for the forwarded request.
     #[error("{0}")]
     Forwarded(Status),
 }
 
-/// The roles that have a permission, for people.
+/// Describes the roles that have a permission, for error messages.
 fn needed(permission: Permission) -> String {
     if permission == Permission::Member {
-        return "the proof that a node sends it".to_owned();
+        return "authentication as a cluster node".to_owned();
     }
     let roles = Role::ALL.into_iter().filter(|(role, _)| role.allows(permission));
     let names: Vec<&str> = roles.map(|(_, name)| name).collect();
@@ -236,7 +236,7 @@ impl Failure {
         Failure::Field { field: field.into(), problem: problem.into() }
     }
 
-    /// A size beyond a limit of `GetServerInfo`.
+    /// A size that exceeds a limit reported by `GetServerInfo`.
     pub fn limit(
         field: impl Into<String>,
         limit: &'static str,
@@ -254,19 +254,19 @@ impl Failure {
         }
     }
 
-    /// The vault gets the blocks of a snapshot, and shows an earlier state until it has all.
+    /// The vault is being restored from a snapshot, and its state is incomplete until all blocks are restored.
     pub fn restoring(vault: VaultRef) -> Failure {
         Failure::not_ready(format!("vault {vault} is being restored"))
     }
 
-    /// The node lacks something that it will have soon.
+    /// The node is temporarily unable to serve the request.
     pub fn not_ready(what: impl Into<String>) -> Failure {
         Failure::NotReady { what: what.into() }
     }
 
-    /// The node has no place in a cluster yet.
+    /// The node has not joined a cluster yet.
     pub fn no_cluster() -> Failure {
-        Failure::not_ready("it belongs to no cluster yet")
+        Failure::not_ready("it has not joined a cluster yet")
     }
 
     /// All permits for watches are taken; `limit` is the name of the limit.
@@ -279,10 +279,10 @@ impl Failure {
         Failure::TooManyStreams { limit, max: max as u64 }
     }
 
-    /// For a request that can be repeated: an unknown outcome is only a reason to ask again.
+    /// Converts an unknown outcome into a retryable error. Only for idempotent requests.
     pub fn or_ask_again(self, what: &str) -> Failure {
         match self {
-            Failure::OutcomeUnknown => Failure::not_ready(format!("{what}; ask again")),
+            Failure::OutcomeUnknown => Failure::not_ready(format!("{what}; retry the request")),
             failure => failure,
         }
     }
@@ -292,7 +292,7 @@ impl Failure {
         matches!(self, Failure::WrongShard { .. } | Failure::NotLeader { .. } | Failure::Damaged)
     }
 
-    /// True for temporary obstacles: a request that may be repeated is worth a retry.
+    /// Returns true for transient failures, after which an idempotent request should be retried.
     pub fn may_pass(&self) -> bool {
         self.is_stale_route()
             || matches!(

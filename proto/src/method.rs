@@ -344,7 +344,7 @@ pub trait BoundedMessage: Message + Default + 'static {
 
 /// Why a message is not decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum ElementError {
     #[error("the message has more than {max} elements")]
     TooMany { max: usize },

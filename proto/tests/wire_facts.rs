@@ -14,11 +14,11 @@ use serde_json::Value;
 #[path = "wire_facts/published_2026_05.rs"]
 mod published_2026_05;
 
-/// The first number of our additions to a published message or enum.
+/// The lowest number that we use for additions to a published message or enum.
 const OURS_FROM: i32 = 100;
 
-/// Fields that clients published later have in messages of the first ones, with numbers of theirs
-/// (`published_2026_05`).
+/// Fields that later published clients added to the original messages, with their own numbers (see
+/// `published_2026_05`).
 const LATER_FIELDS: [(&str, &str); 2] =
     [("BlockHeader", "block_hash"), ("CreateVaultRequest", "slug")];
 
@@ -123,7 +123,7 @@ fn fields_of(message: &DescriptorProto) -> BTreeMap<String, (i32, String)> {
 }
 
 #[test]
-fn published_fields_keep_their_names_in_json_and_their_packing() {
+fn published_fields_keep_json_names_and_packing() {
     let (facts, package) = (facts(), package());
     for message in section(&facts, "messages").keys() {
         for field in &package.messages[message].field {
@@ -142,7 +142,7 @@ fn published_fields_keep_their_names_in_json_and_their_packing() {
 }
 
 #[test]
-fn additions_to_published_messages_and_enums_have_numbers_of_ours() {
+fn additions_to_published_types_use_reserved_number_range() {
     let (facts, package) = (facts(), package());
     for (message, fields) in section(&facts, "messages") {
         for (field, (number, _)) in fields_of(&package.messages[message]) {
@@ -196,22 +196,22 @@ fn lines() -> BTreeSet<String> {
     lines
 }
 
-/// Everything that clients of earlier builds were compiled with keeps its meaning: nothing in `facts/promised.txt` may
-/// change or disappear. `UPDATE_PROMISED=1` adds new entries to the file and removes none.
+/// Backward compatibility: no entry of `facts/promised.txt` may change or disappear, since older clients were compiled
+/// against it. `UPDATE_PROMISED=1` adds new entries to the file and removes none.
 #[test]
-fn nothing_that_was_ever_promised_is_gone_or_means_something_else() {
+fn promised_api_is_never_removed_or_changed() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/facts/promised.txt");
     let text = std::fs::read_to_string(path).expect("the promises can be read");
     let promised: BTreeSet<String> = text.lines().map(str::to_owned).collect();
     let current = lines();
     let broken: Vec<_> = promised.difference(&current).collect();
-    assert!(broken.is_empty(), "promised before and broken now: {broken:#?}");
+    assert!(broken.is_empty(), "breaking changes to the promised API: {broken:#?}");
     if std::env::var_os("UPDATE_PROMISED").is_some() {
         let all: Vec<_> = current.iter().map(|line| format!("{line}\n")).collect();
         std::fs::write(path, all.concat()).expect("the promises can be written");
         return;
     }
     let new: Vec<_> = current.difference(&promised).collect();
-    assert!(new.is_empty(), "UPDATE_PROMISED=1 makes these promises: {new:#?}");
-    assert!(promised.len() >= 837, "{} promises: some were taken out", promised.len());
+    assert!(new.is_empty(), "new API entries; run with UPDATE_PROMISED=1 to record them: {new:#?}");
+    assert!(promised.len() >= 837, "only {} promised entries: some were removed", promised.len());
 }

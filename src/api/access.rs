@@ -1,6 +1,6 @@
-//! Methods that say who may do what.
+//! `AccessService`: manages grants and enables or disables authorization.
 //!
-//! Owns the method table of the access service. Must never let a client close the cluster and stay outside.
+//! A client cannot enable authorization if that would lock it out.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::error::Failure;
 use crate::listener::connections::Caller;
 use crate::routing::Call;
 
-/// Within this time, a change that another node has confirmed arrives here.
+/// How long to wait for a change that another node has acknowledged to reach the local metadata.
 const NEWS_TIME_MAX: Duration = Duration::from_secs(1);
 
 methods! {
@@ -67,8 +67,8 @@ impl Api {
     ) -> Result<Response<v1::SetGrantResponse>, Failure> {
         let identity = sender(&request);
         let (call, mut message) = Call::begin(&self.slot, request)?;
-        let grant = message.grant.as_mut().ok_or_else(|| Failure::field("grant", "is missing"))?;
-        // The node that forwarded the request has set it.
+        let grant = message.grant.as_mut().ok_or_else(|| Failure::field("grant", "grant is missing"))?;
+        // For a forwarded request, the forwarding node has already set this.
         if call.forwarder.is_none() {
             identity.name().clone_into(&mut grant.granted_by);
         }
@@ -101,13 +101,13 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let is_closed = message.is_closed;
         if is_closed && self.peers.local().credentials.is_open() {
-            let problem = "anybody may join the cluster, and gets its data: set LEDGER_JOIN_SECRET_FILE first";
+            let problem = "without a join secret, any node can join the cluster and read its data; set LEDGER_JOIN_SECRET_FILE first";
             return Err(Failure::AccessRefused(problem.to_owned()));
         }
         if is_closed && call.forwarder.is_none() && !stays_admin(&call.context, &identity).await {
             let who = identity.name();
             let problem =
-                format!("{who} could not open the cluster again: grant it the role admin");
+                format!("enabling authorization would lock out {who}; grant it the role admin first");
             return Err(Failure::AccessRefused(problem));
         }
         let command = SystemCommand::SetAccessMode(SetAccessMode { is_closed });
@@ -118,13 +118,14 @@ impl Api {
     }
 }
 
-/// Who sent a request to this node.
+/// Returns the identity of the request's sender.
 fn sender<T>(request: &Request<T>) -> Identity {
     let caller = request.extensions().get::<Arc<Caller>>();
     caller.map_or_else(Identity::plaintext, |caller| caller.identity().clone())
 }
 
-/// True if the sender could open the cluster again. A grant that was just made may still be on its way to this node.
+/// Returns true if the sender could disable authorization again. Waits briefly, because a new grant may not have
+/// reached this node yet.
 async fn stays_admin(context: &NodeContext, identity: &Identity) -> bool {
     let is_admin = || {
         let (access, now_s) = (context.directory.access(), context.now_s());
@@ -139,7 +140,7 @@ fn grant_of(wire: &v1::Grant) -> Result<GrantEntity, Failure> {
     Ok(GrantEntity {
         identity: wire.identity.clone(),
         scope: ids::access_scope(wire.namespace_id, wire.vault_id)?,
-        role: role.ok_or_else(|| Failure::field("grant.role", "is no role"))?,
+        role: role.ok_or_else(|| Failure::field("grant.role", "grant.role is not a valid role"))?,
         expires_at_s: wire.expires_at,
         granted_by: wire.granted_by.clone(),
     })
@@ -161,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn grants_read_back_and_bad_ones_name_their_field() {
+    fn grant_round_trips_and_errors_name_the_field() {
         let wire = v1::Grant {
             identity: "cert:a".to_owned(),
             role: v1::Role::Writer.into(),

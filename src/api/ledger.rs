@@ -1,7 +1,6 @@
-//! The ledger's own service: which of its methods is implemented where.
+//! The method table of the `Ledger` service, and `GetServerInfo`.
 //!
-//! Owns the method table and the contents of `GetServerInfo`. The work is in `verified`, `receipts`, `report`, `trust`
-//! and `watch_changes`.
+//! The other handlers are in `proofs`, `reads`, `writes` and `admin`.
 
 use ledger_proto::convert::limits::wire_limits;
 use ledger_proto::v1;
@@ -33,7 +32,7 @@ impl Api {
         ]
         .map(str::to_owned)
         .to_vec();
-        // Nothing before the node has started.
+        // Not available before the node has started.
         let config = self.slot.peek().map(|context| &context.config);
         let admission = self.slot.peek().map(|context| &context.admission);
         if config.is_some_and(|config| config.auto_create_vaults) {

@@ -1,6 +1,7 @@
-//! The public API: one function per method, under the method's name.
+//! The public gRPC API. Each method has a handler function of the same name.
 //!
-//! Owns the gRPC services. Must never decide what a command does or whether a proof holds.
+//! Handlers validate and route requests. Command semantics belong to the state machine, and proof verification to the
+//! proof crate.
 
 mod access;
 mod admin;

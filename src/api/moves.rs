@@ -1,6 +1,6 @@
-//! Methods with which operators move vaults between shards, and make or remove shards on the same nodes.
+//! `VaultMoveService`: moves vaults between shards, and creates or removes shards on the same nodes.
 //!
-//! Owns the checks of these requests. Must never take a step of a hand-over: the leader of `_system` does that in the
+//! The handlers only validate and start a move. The leader of `_system` drives the ownership transfer in the
 //! background.
 
 mod relocation;
@@ -25,9 +25,9 @@ use crate::cluster::hand_over::{self, MoveError, MoveOutcome};
 use crate::error::Failure;
 use crate::routing::Call;
 
-/// The longest expected pause at which vaults move, unless the request says otherwise.
+/// Default limit on the expected pause of a vault move.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// How long a request waits for the end of its hand-over.
+/// How long a request waits for its vault move to finish.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(30);
 const PAGE_VAULTS: usize = 1000;
 
@@ -69,7 +69,7 @@ impl VaultMoveService for Api {
                     Ok(SystemResult::SiblingReady { shard, .. }) => {
                         (Some(wire_shard(shard)), String::new())
                     }
-                    Ok(_) => return Err(Failure::Internal("a command had another's result")),
+                    Ok(_) => return Err(Failure::Internal("unexpected result type for creating a shard")),
                     Err(obstacle) => (None, obstacle),
                 };
             Ok(v1::CreateSiblingShardResponse { shard_id, obstacle })
@@ -103,7 +103,7 @@ impl TryFrom<&v1::MoveVaultsRequest> for Wanted {
 
     fn try_from(message: &v1::MoveVaultsRequest) -> Result<Wanted, Failure> {
         if !(1..=HAND_OVER_VAULTS_MAX).contains(&message.vaults.len()) {
-            let problem = format!("must name 1 to {HAND_OVER_VAULTS_MAX} vaults");
+            let problem = format!("vaults must have 1 to {HAND_OVER_VAULTS_MAX} items");
             return Err(Failure::field("vaults", problem));
         }
         let vaults = message.vaults.iter().map(vault_of).collect::<Result<Vec<_>, Failure>>();
@@ -120,9 +120,9 @@ impl TryFrom<&v1::MoveVaultsRequest> for Wanted {
     }
 }
 
-/// Where the vaults of a request are.
+/// The current location of a request's vaults.
 struct Located {
-    /// The shard of those that are not where they should be, if there are such.
+    /// The shard of the vaults that are not on the target yet, if any.
     source: Option<ShardId>,
     vaults: Vec<VaultRef>,
     /// The owner epoch of the first vault of the request.
@@ -144,7 +144,7 @@ impl Wanted {
                 continue;
             }
             if located.source.is_some_and(|source| source != entity.shard) {
-                return Err(Failure::field("vaults", "must belong to one shard"));
+                return Err(Failure::field("vaults", "all vaults must belong to one shard"));
             }
             located.source = Some(entity.shard);
             located.vaults.push(vault);
@@ -179,8 +179,7 @@ impl Wanted {
                 let obstacle = match self.dry_run || owner == target {
                     true => String::new(),
                     false => {
-                        "a node did not confirm in time; the log of the leader of _system has \
-                              its name"
+                        "a node did not confirm in time; see the log of the _system leader for its name"
                             .to_owned()
                     }
                 };
@@ -191,7 +190,7 @@ impl Wanted {
     }
 }
 
-/// The answer to a request that changed nothing, or whose end was not seen.
+/// Builds the response for a move that changed nothing or whose outcome is unknown.
 fn refused(
     call: &Call,
     error: MoveError,
@@ -231,7 +230,7 @@ fn vaults_of(
     loop {
         call.deadline.check()?;
         let page = directory.vaults(after, None, PAGE_VAULTS);
-        let page = page.ok_or_else(|| Failure::not_ready("the directory here is incomplete"))?;
+        let page = page.ok_or_else(|| Failure::not_ready("the local copy of the metadata is incomplete"))?;
         let Some(last) = page.last() else {
             return Ok(v1::ListShardVaultsResponse { vaults, is_last: true });
         };
@@ -248,7 +247,8 @@ fn vaults_of(
     }
 }
 
-/// The refusal in words. Errors if a shard is gone, or never was: trying again is useless, and programs have to see that.
+/// Formats a rejection as text. An unknown shard is returned as an error instead, so that clients can tell that a retry
+/// is useless.
 fn words_of(refusal: SystemRefusal) -> Result<String, Failure> {
     match refusal {
         SystemRefusal::UnknownShard { shard } => Err(PlanRefusal::UnknownShard { shard }.into()),
@@ -256,7 +256,7 @@ fn words_of(refusal: SystemRefusal) -> Result<String, Failure> {
     }
 }
 
-/// Changes the directory on its leader. The inner error is its refusal.
+/// Proposes a metadata change on the leader. The inner error describes a rejection.
 async fn change(
     call: &Call,
     command: &SystemCommand,
@@ -268,7 +268,8 @@ async fn change(
     }
 }
 
-/// Repeats a command that removes a shard until it has looked at all vaults. Returns its refusal, or nothing.
+/// Repeats a shard removal command until it has scanned all vaults. Returns the rejection, or an empty string on
+/// success.
 async fn close(call: &Call, command: &SystemCommand) -> Result<String, Failure> {
     loop {
         let changed = change(call, command).await?;
@@ -284,10 +285,10 @@ fn vault_of(name: &v1::VaultName) -> Result<VaultRef, Failure> {
 }
 
 fn named_shard(wire: Option<v1::ShardId>) -> Result<ShardId, Failure> {
-    ids::data_shard(wire)?.ok_or_else(|| Failure::field("shard_id", "is missing"))
+    ids::data_shard(wire)?.ok_or_else(|| Failure::field("shard_id", "shard_id is missing"))
 }
 
 fn wire_shard(shard: ShardId) -> v1::ShardId {
-    // Numbers of shards are given out up to this limit.
+    // Shard IDs are only allocated up to this limit.
     v1::ShardId { id: u32::try_from(shard.0).unwrap_or(u32::MAX) }
 }

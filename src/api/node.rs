@@ -1,6 +1,6 @@
-//! What operators ask of this node alone: its log, its metrics and settings, and to leave leadership to others.
+//! `NodeService`: the logs, metrics and settings of this node, and leadership transfer.
 //!
-//! Owns the answers of `NodeService`. Must never ask another node, so that a node in trouble can still answer.
+//! Requests are never forwarded, so that a degraded node can still respond.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,9 +16,9 @@ use crate::lifecycle::log_memory::{LineFilter, PROCESS_LOG};
 use crate::routing::{AnswerLimit, Deadline};
 use crate::shards::leadership::drain_leadership;
 
-/// Longest text to look for in the log.
+/// Maximum length of the log search text.
 const CONTAINS_BYTES_MAX: usize = 256;
-/// Time limit for other voters to take over.
+/// Timeout for leadership transfers.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(3);
 
 methods! {
@@ -40,11 +40,11 @@ impl Api {
         let found = message.contains.len();
         if found > CONTAINS_BYTES_MAX {
             let problem =
-                format!("has {found} bytes; at most {CONTAINS_BYTES_MAX} are searched for");
+                format!("the search text has {found} bytes; the limit is {CONTAINS_BYTES_MAX}");
             return Err(Failure::field("contains", problem));
         }
         let level = v1::LogLevel::try_from(message.level_min);
-        let level = level.map_err(|_| Failure::field("level_min", "is no level"))?;
+        let level = level.map_err(|_| Failure::field("level_min", "level_min is not a valid log level"))?;
         let filter = LineFilter {
             after: message.after_number,
             from_unix_ns: from_unix_ns(message.max_age_seconds),
@@ -92,9 +92,9 @@ impl Api {
         }
         let shard = request.shard.map(ShardId);
         if shard.is_some_and(|shard| context.directory.copy.shard(shard).is_none()) {
-            return Err(Failure::field("shard", "does not exist"));
+            return Err(Failure::field("shard", "the shard does not exist"));
         }
-        warn!(shard = shard.map(|shard| shard.0), "an operator asks this node to step down");
+        warn!(shard = shard.map(|shard| shard.0), "stepping down at operator request");
         context.eligibility.step_down();
         let wanted = |one| shard.is_none_or(|shard| shard == one);
         let (led, left) = drain_leadership(&context.shards, TRANSFER_TIME_MAX, wanted).await;
@@ -103,7 +103,7 @@ impl Api {
     }
 }
 
-/// The time so many seconds ago, Unix nanoseconds; 0 for 0 seconds.
+/// The time `age_seconds` ago in Unix nanoseconds; 0 if the age is 0.
 fn from_unix_ns(age_seconds: u64) -> u64 {
     if age_seconds == 0 {
         return 0;

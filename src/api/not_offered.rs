@@ -1,7 +1,8 @@
-//! Published methods that belong to other parts of a platform: accounts, apps, tokens and the like.
+//! Rejects published methods that belong to other parts of a platform, such as accounts, apps and tokens, and suggests
+//! an alternative.
 //!
-//! Owns what clients are advised to use instead. Their messages are not part of this protocol, so a request is refused
-//! by its path. Must never contain a method that is served.
+//! Their messages are not part of this protocol, so requests are rejected by path. Methods that are served are never
+//! rejected.
 
 use ledger_proto::method;
 
@@ -12,7 +13,7 @@ const PACKAGE: &str = "/ledger.v1.";
 
 /// Published services of which at least some methods are not served, and what to use instead.
 const SERVICES: [(&str, &str); 9] = [
-    ("AdminService", "docs/client/api.md and ledger-cli have what there is for operators"),
+    ("AdminService", "see docs/client/api.md and ledger-cli for the supported operator methods"),
     (
         "AppService",
         "keep apps and their credentials in your identity provider, or as entities of a vault",
@@ -29,7 +30,7 @@ const SERVICES: [(&str, &str); 9] = [
         "OrganizationService",
         "keep members and teams as relationships of a vault: WriteService/Write",
     ),
-    ("RaftService", "nodes replicate over services of their own"),
+    ("RaftService", "nodes replicate through internal services"),
     (
         "SchemaService",
         "keep schemas as entities of the vault: WriteService/Write, ReadService/HistoricalRead",
@@ -44,7 +45,7 @@ const SERVICES: [(&str, &str); 9] = [
     ),
 ];
 
-/// The refusal of a request to this path; `None` if it is served, or was never published.
+/// Returns the rejection for this path; `None` if the method is served or was never published.
 pub(super) fn refusal(path: &str) -> Option<Failure> {
     let (service, _) = path.strip_prefix(PACKAGE)?.split_once('/')?;
     let (method, why) = *SERVICES.iter().find(|(known, _)| *known == service)?;
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_not_served_is_refused() {
+    fn only_unserved_published_methods_are_rejected() {
         for rpc in &method::ALL {
             assert!(refusal(rpc.path).is_none(), "{}", rpc.path);
         }

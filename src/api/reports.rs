@@ -1,6 +1,4 @@
-//! Reports of other nodes.
-//!
-//! Owns the check of who sends them. Must never take one from a node that does not prove who it is.
+//! Receives status reports from other nodes. A report is accepted only from an authenticated node.
 
 use std::sync::Arc;
 
@@ -25,7 +23,7 @@ impl Reports for ReportService {
     ) -> Result<Response<ReportResponse>, Status> {
         let pass = request.metadata().get(FORWARDED_BY);
         let sender = pass.and_then(|pass| forwarder(&self.context, pass));
-        let unproved = || Failure::field(FORWARDED_BY, "does not prove which node reports");
+        let unproved = || Failure::field(FORWARDED_BY, "the report lacks a valid node token");
         let sender = sender.ok_or_else(unproved)?;
         Ok(Response::new(self.context.planner.take(sender, request.get_ref())))
     }

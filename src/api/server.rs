@@ -1,7 +1,7 @@
-//! The gRPC listener: its services, the limits of connections, and the checks that every request passes.
+//! The gRPC server: its services, connection settings and request middleware.
 //!
-//! Owns the early check of deadlines, request durations, and the reasons for errors that the transport would return
-//! without one. Must never inspect a message.
+//! The middleware checks deadlines and permissions early, measures request durations, and adds reasons to errors that
+//! the transport would return without one. It only looks at headers and never inspects a message.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -65,19 +65,19 @@ use crate::transport::PeerService;
 use crate::transport::forwarding_proof::{FORWARDED_BY, MEMBER};
 use crate::transport::snapshots::SnapshotService;
 
-/// Flow-control window of a stream: the largest value and its envelope fit. Data that a stream's handler has not read
-/// yet waits here, and nothing else counts it.
+/// Flow-control window of a stream, sized for the largest value and its envelope. Data that the handler has not read
+/// yet is buffered within this window and is not charged to any memory budget.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// Flow-control window of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// Largest header list that is read at all. One above `METADATA_BYTES_MAX` is refused with a reason, one above this
-/// limit with the transport's bare 431.
+/// Hard limit on the header list size. A list above `METADATA_BYTES_MAX` is rejected with a reason; one above this
+/// limit gets the transport's bare 431.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
 /// Requests in flight on one connection.
 const STREAMS_PER_CONNECTION_MAX: u32 = limits::STREAMS_PER_CONNECTION_MAX as u32;
-/// A connection is asked to close after this time, so that clients spread over nodes that were added.
+/// Maximum connection age. Reconnecting spreads clients over newly added nodes.
 const CONNECTION_AGE: Duration = Duration::from_secs(30 * 60);
-/// Up to this is added to the age, so that not all nodes close their connections at once.
+/// Maximum jitter added to the age, so that nodes do not all close their connections at once.
 const CONNECTION_AGE_JITTER: Duration = Duration::from_secs(10 * 60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -86,19 +86,20 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + 4096;
 /// Largest command of another node: a command and its envelope.
 const COMMAND_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
-/// Time limit for the message of a request without a timeout, and the longest limit for any message.
+/// Timeout for receiving the message of a request without a deadline, and the maximum for any message.
 const ARRIVAL_TIME: Duration = Duration::from_millis(DEADLINE_MS_DEFAULT);
 const ARRIVAL_TIME_MAX: Duration = Duration::from_millis(DEADLINE_MS_MAX);
-/// Paths of the services between nodes, and of reflection, whose only method has streams both ways.
+/// Path prefixes of the internal services, and of reflection, whose only method is a bidirectional stream.
 const INTERNAL_PATHS: &str = "/ledger.internal.";
 const REFLECTION_PATHS: &str = "/grpc.reflection.";
-/// What a removed node may still ask.
+/// The only method that a removed node may still call.
 const LOOKUP_PATH: &str = "/ledger.internal.v1.Peer/LookupNode";
-/// The service with which nodes find each other and copy the metadata.
+/// The service for discovery and metadata replication.
 const METADATA_PATHS: &str = "/ledger.internal.v1.Peer/";
-/// How long its passes are good after their end, in seconds: a node that has heard nobody yet has only its own clock.
+/// Grace period for expired tokens on that service, in seconds. A node that has not contacted any peer yet has only its
+/// own clock, which may be wrong.
 const LATE_S_MAX: u64 = 24 * 3600;
-/// Those that somebody may call who is not a member yet. Their messages carry the proofs that they need.
+/// Methods that non-members may call. Their messages carry their own authentication.
 const UNPROVED_PATHS: [&str; 6] = [
     "/ledger.internal.v1.Peer/Adopt",
     "/ledger.internal.v1.Peer/Exchange",
@@ -107,13 +108,13 @@ const UNPROVED_PATHS: [&str; 6] = [
     "/ledger.internal.v1.Peer/Probe",
     "/ledger.internal.v1.Peer/Promise",
 ];
-/// The only other stream that is not the ledger's own.
+/// The only streaming method besides reflection that is defined outside the ledger packages.
 const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 /// How long open streams may delay the shutdown of the listener.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Serves all gRPC services on incoming connections, whatever the stage of the api's node, until `shutdown` completes
-/// and open requests have ended, or at most a few seconds longer. Errors if the listener fails.
+/// Serves all gRPC services, in any stage of the node, until `shutdown` completes. Then waits a few seconds at most for
+/// open requests to finish. Errors if the listener fails.
 pub async fn serve(
     api: Api,
     metrics: Arc<RequestMetrics>,
@@ -144,8 +145,8 @@ pub async fn serve(
     tokio::time::timeout(DRAIN_TIME_MAX, serving).await.unwrap_or(Ok(()))
 }
 
-/// Middleware in front of all services. Requests to the busy ones are dispatched by path prefix, without the cost of
-/// the general router.
+/// Middleware in front of all services. Requests to the hot-path services are dispatched by path prefix, which avoids
+/// the cost of the general router.
 #[derive(Clone)]
 struct ServiceRouter {
     api: Arc<Api>,
@@ -192,8 +193,8 @@ impl ServiceRouter {
         let reflection = descriptors().build_v1().expect("the descriptors are compiled in");
         let older = descriptors().build_v1alpha().expect("the descriptors are compiled in");
         let admin = AdminServiceServer::from_arc(api.clone());
-        // The message size limit applies to the decompressed size and is enforced during decompression. Answers are
-        // never compressed: most are hashes and small values.
+        // The message size limit applies to the decompressed size and is enforced during decompression. Responses are
+        // never compressed: most consist of hashes and small values.
         let rest = internal
             .add_service(admin.accept_compressed(Gzip).max_decoding_message_size(MESSAGE_BYTES_MAX))
             .add_service(AccessServiceServer::from_arc(api.clone()).accept_compressed(Gzip))
@@ -240,7 +241,7 @@ impl ServiceRouter {
     }
 }
 
-/// A service between nodes, refused until this node belongs to a cluster.
+/// An internal service that rejects requests until this node belongs to a cluster.
 #[derive(Clone)]
 struct ClusterService<S> {
     slot: Arc<NodeSlot>,
@@ -300,12 +301,12 @@ impl Service<http::Request<Body>> for ServiceRouter {
 }
 
 impl Api {
-    /// True if everybody may do everything.
+    /// Returns true if authorization is disabled.
     pub(crate) fn is_open(&self) -> bool {
         self.slot.node.get().map_or(!self.was_closed, |context| context.directory.copy.is_open())
     }
 
-    /// Who may do what. Errors: this node does not know yet, and the cluster was closed.
+    /// Returns the access table. Errors if it is not known yet and authorization was last known to be enabled.
     fn access(&self) -> Result<Arc<AccessTable>, Failure> {
         match self.slot.node.get() {
             Some(context) => context.directory.access(),
@@ -316,7 +317,7 @@ impl Api {
 }
 
 impl ServiceRouter {
-    /// Checks a request's headers, reserves memory for it, and has its body counted.
+    /// Checks a request's headers, reserves memory for it, and wraps its body for memory accounting.
     fn admit(&self, request: &mut http::Request<Body>) -> Result<Admitted, Failure> {
         let caller = request.extensions().get::<Arc<Caller>>().cloned();
         let caller = caller.expect("every connection comes through the acceptor");
@@ -350,7 +351,8 @@ impl ServiceRouter {
         Ok(Admitted { place, stream })
     }
 
-    /// Checks whether the sender may make such requests. Nodes prove who they are, and have checked what they forward.
+    /// Checks whether the sender may call the method. Nodes authenticate themselves and have already authorized the
+    /// requests that they forward.
     fn permit(
         &self,
         path: &str,
@@ -363,7 +365,7 @@ impl ServiceRouter {
         if !is_node && !is_proof_in_message {
             caller.mark_as_client();
         }
-        // These act in the name of a member, so they require its pass in an open cluster too.
+        // These methods act on behalf of a member, so they require its token even with authorization disabled.
         let is_members_only = path.starts_with(INTERNAL_PATHS) && !path.starts_with(METADATA_PATHS);
         if is_node || is_proof_in_message || self.api.is_open() && !is_members_only {
             return Ok(None);
@@ -374,25 +376,26 @@ impl ServiceRouter {
         }
         let is_open_to_all = rpc.permission == Permission::Anyone;
         if headers.contains_key(FORWARDED_BY) || headers.contains_key(MEMBER) && !is_open_to_all {
-            return Err(Failure::not_ready("it does not know the node that sends the request"));
+            return Err(Failure::not_ready("failed to authenticate the sending node"));
         }
         if is_members_only {
             caller.refusals().permission.inc();
             return Err(Permit::refusal_of_non_member(caller));
         }
         let access = match self.api.access() {
-            // What everybody may ask is answered all the time.
+            // Methods that need no permission are served even while the access table is unknown.
             Err(_) if is_open_to_all => Arc::default(),
             access => access?,
         };
-        // A node without a place in a cluster knows of no grants.
+        // A node that has not joined a cluster has no grants, so the time is irrelevant.
         let now_s = self.api.slot.node.get().map_or(0, |context| context.now_s());
         let permit = Permit::of((&access, now_s), rpc, caller);
         permit.map(Some).inspect_err(|_| caller.refusals().permission.inc())
     }
 
-    /// True if the request proves that a node sends it, for itself or for a client. In a closed cluster it must be a proof for
-    /// this node's address: whoever has a node's former address gets proofs for its number.
+    /// Returns true if the request is authenticated as coming from a node, on its own behalf or a client's. With
+    /// authorization enabled, the token must be bound to this node's address: a process that takes over a node's former
+    /// address receives tokens issued for that node's ID.
     fn is_from_node(&self, path: &str, headers: &http::HeaderMap) -> bool {
         if headers.contains_key(FORWARDED_BY) {
             let is_forwarded = self.is_forwarded(headers);
@@ -403,11 +406,11 @@ impl ServiceRouter {
         let late_s = if path.starts_with(METADATA_PATHS) { LATE_S_MAX } else { 0 };
         let is_own = pass(headers, MEMBER).zip(self.api.slot.node.get());
         let member = is_own.and_then(|(pass, context)| member(context, &pass, late_s));
-        // Only what it needs to find out that it was removed.
+        // A removed node may only call the method that tells it about its removal.
         member.is_some_and(|state| state != NodeState::Removed || path == LOOKUP_PATH)
     }
 
-    /// Metadata has its own limit, below that of the transport, which refuses without a reason.
+    /// Enforces the metadata size limit. It is lower than the transport's limit, whose error has no reason.
     fn check_metadata(&self, headers: &http::HeaderMap, caller: &Caller) -> Result<(), Failure> {
         let sizes = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 32);
         let bytes = sizes.sum::<usize>();
@@ -426,7 +429,7 @@ impl ServiceRouter {
             .is_some_and(|(pass, context)| forwarder(context, &pass).is_some())
     }
 
-    /// What a stream of answers to a client needs in addition; `None` for any other answer.
+    /// Returns the permit and idle timeout for a response stream to a client; `None` for any other response.
     fn stream(
         &self,
         path: &str,
@@ -443,7 +446,7 @@ impl ServiceRouter {
         let client = ClientAddress::from(caller.address().ip());
         let place = is_reflection.then(|| self.api.data_place(Some(client))).transpose()?;
         let ending = match path {
-            // Some of its writes may have no answer yet.
+            // Some of its writes may not have a response yet.
             WRITE_STREAM => Failure::OutcomeUnknown,
             _ => Failure::UnreadStream,
         };
@@ -452,7 +455,7 @@ impl ServiceRouter {
     }
 }
 
-/// The time limits for the messages of a request.
+/// Returns the timeouts for receiving the messages of a request.
 fn arrival(path: &str, rpc: Option<&Rpc>, timeout: Option<Duration>) -> Arrival {
     if path.starts_with(REFLECTION_PATHS) {
         Arrival::Each { message: ARRIVAL_TIME_MAX, silence: Some(idle_time()) }
@@ -463,20 +466,20 @@ fn arrival(path: &str, rpc: Option<&Rpc>, timeout: Option<Duration>) -> Arrival 
     }
 }
 
-/// The time limit for a request's message: the client's timeout, or the default without one.
+/// The timeout for receiving a request's message: the client's timeout, or the default without one.
 fn arrival_time(timeout: Option<Duration>) -> Duration {
     timeout.map_or(ARRIVAL_TIME, |timeout| timeout.min(ARRIVAL_TIME_MAX))
 }
 
-/// What an admitted request holds on this node.
+/// The resources that an admitted request holds.
 struct Admitted {
     place: RequestPlace,
-    /// For an answer that is a stream.
+    /// Set for a streaming response.
     stream: Option<StreamParts>,
 }
 
 impl Admitted {
-    /// Counts an answer until it is sent.
+    /// Wraps a response so that its memory is accounted for until it is sent.
     fn answer(mut self, answer: Body) -> Body {
         self.place.set_message_bytes(0);
         let answer = AnswerBody::new(answer, self.place);
@@ -490,7 +493,7 @@ impl Admitted {
 /// A request in progress, with its start time.
 struct MeasuredRequest {
     answer: Answer,
-    /// `None` if it was refused before it reached a service.
+    /// `None` if the request was rejected before it reached a service.
     admitted: Option<Admitted>,
     /// Memory of its decoded message, in bytes.
     message_bytes: u64,
@@ -535,7 +538,7 @@ fn with_reason(response: http::Response<Body>) -> http::Response<Body> {
     }
 }
 
-/// What a header says that nodes send each other.
+/// Returns the node token in the given header.
 fn pass(headers: &http::HeaderMap, name: &str) -> Option<AsciiMetadataValue> {
     AsciiMetadataValue::try_from(headers.get(name)?.as_bytes()).ok()
 }
@@ -555,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_of_the_transport_get_a_reason() {
+    fn transport_errors_get_a_reason() {
         let too_large = Status::out_of_range("decoded message length too large");
         let expected = (Code::InvalidArgument, "REQUEST_TOO_LARGE".to_owned());
         assert_eq!(reason_of(too_large), Some(expected.clone()));
@@ -574,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_has_the_time_of_its_request_and_a_minute_at_most() {
+    fn arrival_timeout_follows_request_timeout_up_to_one_minute() {
         assert_eq!(arrival_time(None), Duration::from_secs(10));
         assert_eq!(arrival_time(Some(Duration::from_millis(5))), Duration::from_millis(5));
         assert_eq!(arrival_time(Some(Duration::from_secs(600))), Duration::from_secs(60));

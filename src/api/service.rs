@@ -1,6 +1,6 @@
-//! The services of one node, and how many streams and long operations they run at a time.
+//! State shared by a node's public services, and their concurrency limits for streams and long-running operations.
 //!
-//! Owns the permits. Must never hold one for a request that another node has counted.
+//! A forwarded stream is not counted against its client's limit, because the forwarding node has already counted it.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -20,8 +20,8 @@ use crate::membership::PeerState;
 use crate::metrics::RequestMetrics;
 use crate::routing::Call;
 
-/// Implements a service with the functions of [`Api`] that have the names of its methods and return a [`Failure`]. What
-/// follows the table becomes a part of the implementation as it is.
+/// Implements a gRPC service by delegating each method to the function of [`Api`] with the same name, which returns a
+/// [`Failure`] on error. Items after the method table are copied into the implementation unchanged.
 macro_rules! methods {
     (
         $service:ident { $($method:ident($request:ty) -> $answer:ty;)+ }
@@ -33,7 +33,7 @@ macro_rules! methods {
                 &self,
                 request: Request<$request>,
             ) -> Result<Response<$answer>, Status> {
-                // The type makes the compiler refuse a method without a handler, which would call itself.
+                // The type annotation makes a missing handler a compile error; otherwise the method would call itself.
                 let answer: Result<Response<$answer>, $crate::error::Failure> =
                     self.$method(request).await;
                 Ok(answer?)
@@ -45,11 +45,11 @@ macro_rules! methods {
 }
 pub(crate) use methods;
 
-/// Checks that a node runs at a time: each reads as fast as the disk allows.
+/// Maximum concurrent integrity checks per node. Each one reads at full disk speed.
 const CHECKS_MAX: usize = 1;
-/// Snapshots that a node writes at a time: each reads and writes as fast as the disk allows.
+/// Maximum concurrent vault snapshots per node. Each one reads and writes at full disk speed.
 const SNAPSHOTS_MAX: usize = 1;
-/// Vaults that a node scans at a time on request: each scan reads all entities of a vault.
+/// Maximum concurrent on-demand expiry scans per node. Each one reads all entities of a vault.
 const REMOVALS_MAX: usize = 1;
 /// A client's share of the stream permits until the configuration is available.
 const CLIENT_SHARE_PERCENT_EARLY: usize = 25;
@@ -59,7 +59,7 @@ const CLIENT_SHARE_PERCENT_EARLY: usize = 25;
 pub struct Api {
     pub(super) slot: Arc<NodeSlot>,
     pub(super) peers: Arc<PeerState>,
-    /// Made once the node belongs to a cluster.
+    /// Initialized once the node belongs to a cluster.
     tokens: Arc<OnceLock<PageTokens>>,
     pub(super) queues: Arc<Queues>,
     pub(super) watches: Places,
@@ -69,7 +69,7 @@ pub struct Api {
     pub(super) removals: Arc<Semaphore>,
     pub(super) metrics: Arc<RequestMetrics>,
     pub(super) settings: Arc<RawConfig>,
-    /// The cluster was closed when this node last knew.
+    /// Whether authorization was enabled according to this node's last known state.
     pub(super) was_closed: bool,
     /// Which other nodes can be reached.
     pub(super) reached: Latest<ReachedNodes>,
@@ -101,17 +101,17 @@ impl Api {
         }
     }
 
-    /// The same services, which also report these settings.
+    /// Sets the settings that the services report.
     pub fn with_settings(self, settings: &RawConfig) -> Api {
         Api { settings: Arc::new(settings.clone()), ..self }
     }
 
-    /// The same services. Until the node has a copy of the metadata, the cluster counts as closed if it `was_closed`.
+    /// Sets whether authorization is treated as enabled until the node has a copy of the metadata.
     pub fn with_access(self, was_closed: bool) -> Api {
         Api { was_closed, ..self }
     }
 
-    /// The slot of the node that it serves.
+    /// Returns the slot of the node being served.
     pub fn slot(&self) -> &Arc<NodeSlot> {
         &self.slot
     }
@@ -126,7 +126,7 @@ impl Api {
         self.data_place(call.forwarder.is_none().then_some(client))
     }
 
-    /// The same for a stream of this client; `None` if another node has counted it.
+    /// Takes a data stream permit for this client; `client` is `None` if another node has counted the stream.
     pub(super) fn data_place(&self, client: Option<ClientAddress>) -> Result<StreamPlace, Failure> {
         let node_max = DATA_STREAMS_PER_NODE_MAX;
         let client_max = self.client_max(node_max);

@@ -1,8 +1,9 @@
-//! The running node as request handlers see it: its services, in a slot that is empty until the node belongs to a cluster,
-//! its stage, and the checks behind the probes. The listeners are up before that, because bootstrap needs them.
+//! The running node as seen by request handlers: its services, its lifecycle stage and its health checks.
 //!
-//! Owns the stage, which must never go back to an earlier one, and the reasons why a check fails. Checks must never wait.
-//! Only `routing`, `api` and `http` may use this; services take the handles that they need.
+//! The services live in a slot that is empty until the node belongs to a cluster. The listeners start earlier, because
+//! bootstrap needs them. The stage only advances, and health checks never block.
+//!
+//! Only `routing`, `api` and `http` may use this module; other services take just the handles that they need.
 
 mod sample;
 
@@ -39,7 +40,7 @@ use crate::vault_snapshots::VaultSnapshots;
 
 /// The driver steps at every tick. After this long without a step it counts as stuck.
 const STEP_AGE_MAX_MS: u64 = 10_000;
-/// The log's thread answers a liveness probe with its next sync; after this long without one the disk counts as stuck.
+/// The log thread completes a liveness probe with its next sync. After this long without one, the disk counts as stuck.
 const PROBE_AGE_MAX: Duration = Duration::from_secs(30);
 /// How often the log's thread is sent a liveness probe.
 pub const LIVENESS_PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -49,13 +50,13 @@ pub const REPLICAS: &str = "replicas";
 /// The check of recent contact with a quorum of `_system`. A node that fails only this check still serves eventual reads.
 pub const QUORUM: &str = "quorum";
 
-/// The stage of a node's life.
+/// The lifecycle stage of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub enum Stage {
     /// The store is being opened.
     #[default]
     Starting,
-    /// The node is joining or founding a cluster.
+    /// The node is joining or bootstrapping a cluster.
     Bootstrapping,
     /// The node is serving requests.
     Ready,
@@ -68,10 +69,10 @@ pub enum Stage {
 /// The node, once it has started.
 #[derive(Default)]
 pub struct NodeSlot {
-    /// Its services, also while it drains.
+    /// The node's services. They remain available while it drains.
     pub node: OnceLock<Arc<NodeContext>>,
     stage: watch::Sender<Stage>,
-    /// When the last liveness probe became durable, or the first one was sent; and whether one is under way.
+    /// When the last liveness probe became durable (or the first one was sent), and whether one is in progress.
     probe: Arc<Mutex<Option<(Instant, bool)>>>,
 }
 
@@ -137,7 +138,7 @@ pub struct NodeContext {
     pub forwarding: Arc<ForwardingProofs>,
     /// Places replicas and leaders while this node leads `_system`.
     pub planner: Arc<ClusterPlanner>,
-    /// Reports this node to whoever does.
+    /// Sends this node's status reports to the leader of `_system`.
     pub reporter: Arc<Reporter>,
     /// Limits per namespace.
     pub admission: Admission,
@@ -151,7 +152,7 @@ pub struct NodeContext {
     pub expiry: Arc<Expiry>,
     /// Snapshots of single vaults, made on request.
     pub vault_snapshots: Arc<VaultSnapshots>,
-    /// This node's standing, and what it knows of other nodes.
+    /// This node's membership state, and what it knows of other nodes.
     pub peers: Arc<PeerState>,
     /// Serves the snapshots that this node has created.
     pub snapshots: Arc<SnapshotServer>,
@@ -174,7 +175,7 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
-    /// The time of most nodes in Unix seconds. Only by its own clock, a node would believe nobody.
+    /// The cluster's majority time in Unix seconds. With only its own skewed clock, a node would reject every token.
     pub fn now_s(&self) -> u64 {
         self.shards.now().wall_s()
     }
@@ -194,13 +195,13 @@ impl NodeContext {
         self.redundancy().map_or(0, |wanted| wanted.under_replicated_shards(&self.directory.copy))
     }
 
-    /// What the free space of this node's disk allows.
+    /// The free space level of this node's disk.
     pub fn disk_room(&self) -> DiskRoom {
         self.peers.disks().own().room
     }
 
-    /// The leader of a shard that may be named to clients: the one that the local replica currently hears from.
-    /// [`NodeContext::leaders`] never expires and only picks the node to which a request is forwarded.
+    /// Returns the leader to report to clients: the one that the local replica is currently in contact with.
+    /// [`NodeContext::leaders`] never expires and is only used to pick a forwarding target.
     pub fn live_leader(&self, shard: ShardId) -> Option<NodeId> {
         self.shards.leader(shard).and_then(|(_, _, leader)| leader)
     }
@@ -220,7 +221,7 @@ impl NodeSlot {
         self.peek().map(|context| &context.shards)
     }
 
-    /// Whether the process makes progress: its event loop steps and its disk answers. Never depends on a leader, a
+    /// Checks that the process makes progress: its event loop runs and its disk responds. Never depends on a leader, a
     /// quorum, disk space or other nodes.
     pub fn liveness(&self) -> Vec<Check> {
         let Some(shards) = self.shards() else {
@@ -229,39 +230,39 @@ impl NodeSlot {
         let age = shards.monotonic_ms().saturating_sub(shards.metrics().last_step_ms);
         let ends = self.stage() >= Stage::Stopping || shards.is_closed();
         let loop_failure = (age > STEP_AGE_MAX_MS && !ends)
-            .then(|| format!("the last turn of the driver was {age} ms ago"));
+            .then(|| format!("the Raft event loop last ran {age} ms ago"));
         let disk_failure = self
             .probe_age()
             .filter(|age| *age > PROBE_AGE_MAX && !ends)
-            .map(|age| format!("the log has made nothing durable for {} s", age.as_secs()));
+            .map(|age| format!("the Raft log has not completed a sync for {} s", age.as_secs()));
         vec![
             Check { name: "driver", failure: loop_failure },
             Check { name: "disk", failure: disk_failure },
         ]
     }
 
-    /// Whether this node accepts requests and has everything it should have, so that the next node may be stopped or
-    /// replaced. It needs a quorum of `_system`, but no leader of any data shard.
+    /// Checks that this node accepts requests and has all its replicas, so that the next node may be stopped or
+    /// replaced. Requires a quorum of `_system`, but no leader of any data shard.
     pub fn readiness(&self) -> Vec<Check> {
         let joined = self.peek();
         let join_failure = match joined {
             Some(_) => None,
-            None => Some(format!("the node belongs to no cluster yet ({:?})", self.stage())),
+            None => Some(format!("the node has not joined a cluster yet ({:?})", self.stage())),
         };
         let draining = self.stage() >= Stage::Draining
             || joined.is_some_and(|context| context.draining.load(Ordering::Relaxed));
         let mut checks = Vec::new();
         let mut add = |name, failure| checks.push(Check { name, failure });
         add("joined", join_failure);
-        add("not-draining", draining.then(|| "the node gives its work away".to_owned()));
+        add("not-draining", draining.then(|| "the node is draining".to_owned()));
         if let Some(context) = joined {
             add("directory", directory_failure(context));
             let address = &context.identity.advertise_addr;
             let unregistered =
-                || format!("the cluster does not know yet that this node is at {address}");
+                || format!("the node's address {address} is not registered in the cluster metadata yet");
             add("address", (!context.peers.is_registered()).then(unregistered));
             let is_off = context.peers.clocks().is_off();
-            add("clock", is_off.then(|| "the clock differs from those of most nodes".to_owned()));
+            add("clock", is_off.then(|| "the clock is skewed relative to a majority of nodes".to_owned()));
             add(REPLICAS, context.readiness.failure());
             let no_quorum = || "no recent contact with a quorum of shard 0".to_owned();
             add(QUORUM, (!context.has_quorum()).then(no_quorum));
@@ -280,7 +281,7 @@ impl NodeSlot {
         self.liveness().iter().all(|check| check.failure.is_none())
     }
 
-    /// Sends a liveness probe to the log, unless the previous one is still unanswered.
+    /// Sends a liveness probe to the log, unless the previous one is still in progress.
     pub fn probe(&self) {
         let Some(shards) = self.shards() else { return };
         let mut probe = self.probe.lock();
@@ -294,21 +295,21 @@ impl NodeSlot {
         shards.record_checkpoint(Vec::new(), Box::new(completion));
     }
 
-    /// Time since the last answered probe, or since the first one if none was answered.
+    /// Time since the last completed probe, or since the first one was sent if none has completed.
     fn probe_age(&self) -> Option<Duration> {
         self.probe.lock().map(|(last, _)| last.elapsed())
     }
 }
 
-/// The node must have a copy of the cluster metadata, and know whether the cluster is closed.
+/// The node must have a copy of the cluster metadata, and know whether authorization is enabled.
 fn directory_failure(context: &NodeContext) -> Option<String> {
     let copy = &context.directory.copy;
     if !copy.is_settled() {
-        return Some("the cluster may have been closed while this node was away".to_owned());
+        return Some("authorization may have been enabled while this node was offline".to_owned());
     }
     let has_leader = context.live_leader(ShardId::SYSTEM).is_some();
     (!has_leader && copy.revision() == 0)
-        .then(|| "neither a leader of shard 0 nor a copy is known".to_owned())
+        .then(|| "no leader of shard 0 is known and there is no local copy of the metadata".to_owned())
 }
 
 #[cfg(test)]
@@ -317,18 +318,18 @@ mod tests {
     use crate::error::Failure;
 
     #[test]
-    fn stages_only_go_forward() {
+    fn stage_only_advances() {
         let slot = NodeSlot::new();
         assert_eq!(slot.stage(), Stage::Starting);
         slot.enter(Stage::Draining);
         slot.enter(Stage::Ready);
         assert_eq!(slot.stage(), Stage::Draining);
         let draining = slot.readiness().into_iter().find(|check| check.name == "not-draining");
-        assert!(draining.expect("always looked at").failure.is_some());
+        assert!(draining.expect("the check always exists").failure.is_some());
     }
 
     #[test]
-    fn an_empty_slot_is_alive_and_not_ready() {
+    fn empty_slot_is_live_but_not_ready() {
         let slot = NodeSlot::new();
         assert!(slot.is_live());
         assert!(!slot.is_ready());

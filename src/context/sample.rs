@@ -1,6 +1,4 @@
-//! The metrics that are read for each scrape.
-//!
-//! Owns their names and where each value comes from. Must never change anything.
+//! Metrics that are sampled from the node's services at scrape time. Sampling does not modify their state.
 
 use std::path::Path;
 
@@ -12,14 +10,13 @@ use crate::cluster::feature_level::of_cluster;
 use crate::metrics::{MetricSet, read_driver, read_peers, read_replicas};
 
 impl NodeSlot {
-    /// The metrics that are read for a scrape. Until the node has started they are zero, and those of shards are
-    /// absent.
+    /// Samples the metrics for a scrape. Until the node has started, they are zero and shard metrics are absent.
     pub fn sample(&self) -> MetricSet {
         let set = MetricSet::default();
         let node = self.peek().map(AsRef::as_ref);
         set.read_gauge(
             "ledger_ready",
-            "1 if the node takes requests, else 0.",
+            "1 if the node is ready to serve requests, else 0.",
             f64::from(self.is_ready()),
         );
         set.read_gauges(
@@ -30,7 +27,7 @@ impl NodeSlot {
         );
         set.read_counter(
             "ledger_messages_refused_total",
-            "Messages that were not decoded because they have too many elements.",
+            "Messages rejected before decoding because they have too many elements.",
             ledger_proto::method::refused_messages(),
         );
         let shards = node.map(|node| node.shards.statuses()).unwrap_or_default();
@@ -70,27 +67,27 @@ impl NodeValues<'_> {
         });
         self.gauge(
             "ledger_requests_in_flight_bytes",
-            "Bytes of requests in the node's shards.",
+            "Bytes of requests in flight in the node's shards.",
             |node| node.shards.bytes_in_flight().0 as f64,
         );
         self.gauge(
             "ledger_raft_messages_in_flight_bytes",
-            "Bytes of Raft messages that wait for the node's shards.",
+            "Bytes of Raft messages queued for the node's shards.",
             |node| node.shards.bytes_in_flight().1 as f64,
         );
         self.gauge(
             "ledger_access_is_closed",
-            "1 if only grants say who may do what, 0 if everybody may do everything.",
+            "1 if authorization is enabled, else 0.",
             |node| f64::from(u8::from(!node.directory.copy.is_open())),
         );
         self.counter(
             "ledger_rate_limited_total",
-            "Requests refused because their namespace asked this node for more than it may.",
+            "Requests rejected because their namespace exceeded a limit on this node.",
             |node| node.admission.refused(),
         );
         self.gauge(
             "ledger_vaults_watched",
-            "Vaults whose new blocks somebody waits for here.",
+            "Vaults with at least one watcher on this node.",
             |node| node.blocks.watched() as f64,
         );
     }
@@ -103,24 +100,24 @@ impl NodeValues<'_> {
         );
         self.gauge(
             "ledger_nodes",
-            "Nodes of the cluster as this one's directory has them.",
+            "Nodes in the cluster, according to this node's copy of the metadata.",
             |node| node.directory.members().len() as f64,
         );
         self.gauge(
             "ledger_unknown_nodes",
-            "Nodes that spoke to this one lately and that its directory does not know.",
+            "Nodes that recently contacted this node but are not in its copy of the metadata.",
             |node| node.peers.registry().unknown_peers_count() as f64,
         );
         self.gauge(
             "ledger_clock_is_off",
-            "1 if this node's clock differs too much from those of most nodes, else 0.",
+            "1 if this node's clock is skewed relative to a majority of nodes, else 0.",
             |node| f64::from(node.peers.clocks().is_off()),
         );
-        // The only label per node: a node exchanges clocks with few others.
+        // The only per-node label. Its cardinality is low, because a node compares clocks with few peers.
         let skews = self.node.map(|node| node.peers.clocks().skews()).unwrap_or_default();
         self.set.read_gauges(
             "ledger_clock_skew_seconds",
-            "By how much the clock of another node is ahead of this one's, as measured lately.",
+            "Most recently measured offset of a peer's clock; positive if the peer is ahead of this node.",
             "node",
             skews.into_iter().map(|(node, seconds)| (node.0, seconds)),
         );
@@ -128,7 +125,7 @@ impl NodeValues<'_> {
         let is_there = |obstacle| f64::from(obstacles.contains(&obstacle));
         self.set.read_gauges(
             "ledger_leadership_obstacle",
-            "1 if the node leaves the lead of shards to others for this reason, else 0.",
+            "1 if the node is ineligible for leadership for this reason, else 0.",
             "reason",
             Obstacle::NAMES.map(|(obstacle, name)| (name, is_there(obstacle))),
         );
@@ -148,27 +145,28 @@ impl NodeValues<'_> {
         );
         self.counter(
             "ledger_cosignatures_total",
-            "States of vaults' logs that this node cosigned, its own and those of other leaders.",
+            "Vault log states that this node cosigned, as leader or for other leaders.",
             |node| node.signing.signer.cosignatures(),
         );
         self.counter(
             "ledger_signing_contradictions_total",
-            "Times that two histories of one log were met: here and in what this node had signed, or on two nodes.",
+            "Conflicting histories of a log detected, between this node's state and its own signatures or between \
+             two nodes.",
             |node| node.signing.signer.contradictions(),
         );
         self.counter(
             "ledger_expired_entities_total",
-            "Entities that this node, leading their shard, had removed because they had expired.",
+            "Expired entities that this node removed as shard leader.",
             |node| node.expiry.removed(),
         );
         self.counter(
             "ledger_vaults_purged_total",
-            "Deleted vaults whose data this node, leading their shard, had removed for good.",
+            "Deleted vaults whose data this node purged as shard leader.",
             |node| node.purges.purged(),
         );
         self.gauge(
             "ledger_vaults_awaiting_purge",
-            "Deleted vaults whose data is still stored here.",
+            "Deleted vaults whose data is still stored on this node.",
             |node| node.purges.awaiting() as f64,
         );
     }
@@ -186,17 +184,17 @@ impl NodeValues<'_> {
         );
         self.gauge(
             "ledger_disk_space_low",
-            "1 if this node's disk has no room for new data, else 0.",
+            "1 if this node's disk has too little free space for new data, else 0.",
             |node| f64::from(node.disk_room() != DiskRoom::Ample),
         );
         self.gauge(
             "ledger_snapshot_fetches_running",
-            "Snapshots that are being brought here.",
+            "Raft snapshots that this node is fetching.",
             |node| node.fetcher.running() as f64,
         );
         self.gauge(
             "ledger_snapshot_streams_open",
-            "Streams on which snapshots are being sent.",
+            "Open streams on which this node is sending Raft snapshots.",
             |node| node.snapshots.streams_open() as f64,
         );
         self.gauge("ledger_storage_bytes", "Bytes of this node's store on disk.", |node| {
@@ -209,7 +207,7 @@ impl NodeValues<'_> {
         );
         self.gauge(
             "ledger_disk_free_bytes",
-            "Bytes of that file system that the node may still write.",
+            "Bytes available to the node on the file system that holds the data directory.",
             |node| node.disk.space().free_bytes as f64,
         );
     }
@@ -221,7 +219,7 @@ fn vaults(node: &NodeContext) -> u64 {
     shards.iter().map(|status| node.directory.vault_count(status.shard)).sum()
 }
 
-/// Bytes of the files below a directory; what cannot be read counts as 0.
+/// Total size of the files under a directory. Unreadable entries count as 0.
 fn storage_bytes(directory: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(directory) else { return 0 };
     let bytes = entries.flatten().map(|entry| match entry.metadata() {

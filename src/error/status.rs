@@ -1,7 +1,7 @@
-//! The one place where failures become `tonic::Status`, with `google.rpc` details.
+//! Maps failures to `tonic::Status` with `google.rpc` details.
 //!
-//! Owns the table from failure to code and reason, and the names in `ErrorInfo.metadata`, which are a contract with
-//! clients. Must never be bypassed: other modules fail with a [`Failure`].
+//! The codes, reasons and `ErrorInfo.metadata` keys are a contract with clients. Other modules return a [`Failure`] and
+//! never build a status themselves.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::{ANSWER_BYTES, ERROR_DOMAIN, Failure};
 
-/// How long a client should wait before it retries a request that met a temporary obstacle.
+/// Suggested retry delay after a transient failure.
 const RETRY_SOON: Duration = Duration::from_millis(50);
-/// How long it should wait after a refusal for overload.
+/// Suggested retry delay after a rejection due to overload.
 const RETRY_AFTER_OVERLOAD: Duration = Duration::from_millis(200);
 
 impl Failure {
-    /// The table from failure to code and reason. An unknown outcome gets `UNKNOWN`, which no standard retry policy repeats
-    /// blindly.
+    /// Returns the gRPC code and reason. An unknown outcome maps to `UNKNOWN`, which no standard retry policy retries
+    /// automatically.
     fn code_and_reason(&self) -> (Code, &'static str) {
         match self {
             Failure::Field { .. } => (Code::InvalidArgument, "INVALID_ARGUMENT"),
@@ -82,7 +82,7 @@ impl Failure {
         }
     }
 
-    /// How long a client should wait before it retries, if that makes sense.
+    /// Returns the suggested retry delay, if the failure is retryable.
     fn retry_after(&self, code: Code) -> Option<Duration> {
         match self {
             Failure::RateLimited { after, .. } => Some(*after),
@@ -131,7 +131,7 @@ impl From<Failure> for Status {
     }
 }
 
-/// The same failure as a message on a stream that continues.
+/// Converts a failure into an in-band message, for a stream that continues.
 impl From<Failure> for v1::Refusal {
     fn from(failure: Failure) -> v1::Refusal {
         let status = Status::from(failure);
@@ -152,10 +152,10 @@ impl From<Failure> for v1::Refusal {
     }
 }
 
-/// Interprets an error of the transport about a message of a stream; `None` if the client has disconnected.
+/// Converts a transport error on a stream's message into a failure; `None` if the client has disconnected.
 pub(crate) fn of_transport(status: &Status) -> Option<Failure> {
     match status.code() {
-        // The node's own refusal, made while the message was arriving.
+        // This node rejected the message while receiving it.
         _ if !status.details().is_empty() => Some(Failure::Forwarded(status.clone())),
         Code::InvalidArgument if status.message().starts_with(TOO_MANY_ELEMENTS) => {
             // Counting stopped at the limit.
@@ -163,7 +163,7 @@ pub(crate) fn of_transport(status: &Status) -> Option<Failure> {
             Some(Failure::limit("message", limit, max + 1, max))
         }
         Code::InvalidArgument => status.message().strip_prefix(UNKNOWN_FIELD).map(|field| {
-            Failure::field(field, "is a field number that this version of the server does not know")
+            Failure::field(field, "the request has a field number that this server version does not support")
         }),
         // Too large as received, or after decompression.
         Code::OutOfRange | Code::ResourceExhausted => {
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn only_passing_obstacles_report_when_to_retry() {
+    fn retry_info_is_set_only_for_transient_failures() {
         let overloaded = Status::from(Failure::Overloaded);
         assert!(overloaded.get_details_retry_info().is_some_and(|info| info.retry_delay.is_some()));
         let too_large = Failure::AnswerTooLarge { limit: "page_items_max", max: 10_000 };
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_the_status_says() {
+    fn stream_rejection_matches_status() {
         let leader = Target { node: NodeId(3), address: "host:1".into() };
         let refusal =
             v1::Refusal::from(Failure::NotLeader { shard: ShardId(7), leader: Some(leader) });
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_hint_is_readable_by_a_program() {
+    fn leader_hint_is_machine_readable() {
         let leader = Target { node: NodeId(3), address: "host:1".into() };
         let reported =
             Failure::NotLeader { shard: ShardId(2), leader: Some(leader.clone()) }.facts();
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_its_limit_names_field_and_limit() {
+    fn length_error_names_field_and_limit() {
         let too_long = InvalidInput::TooLong { field: "key", len: 1025, max: KEY_BYTES_MAX };
         let status = Status::from(Failure::from(too_long));
         let facts = status.get_details_error_info().expect("ErrorInfo").metadata;
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn another_nodes_answer_passes_unchanged() {
+    fn forwarded_status_is_unchanged() {
         let original = Status::from(Failure::HeightUnavailable { floor: 3, tip: 9 });
         let details = original.details().to_vec();
         let passed = Status::from(Failure::Forwarded(original));

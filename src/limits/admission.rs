@@ -1,9 +1,10 @@
-//! Admission control on this node: per namespace, operations per second, bytes being proposed, and reads of past
-//! heights; and what else on this node is limited by: [`TokenBucket`], a rate with a burst after a pause, and
-//! [`Shares`], which count how much of anything each holder uses.
+//! Per-namespace admission control: limits on operations per second, bytes in flight and concurrent historical reads.
 //!
-//! Owns one token bucket per namespace, and the sums per holder. Must never refuse a request that was already proposed,
-//! nor count the operations of a forwarded one: the node that received it from the client has counted them.
+//! Also provides the underlying primitives: [`TokenBucket`], a rate limiter with a burst, and [`Shares`], a per-holder
+//! quota.
+//!
+//! A request is never rejected after it was proposed. The operations of a forwarded request are not counted again,
+//! because the node that received it from the client has counted them.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -17,12 +18,12 @@ use parking_lot::Mutex;
 
 use super::past_reads::{PastReadPermit, PastReads};
 
-/// Most bytes that a namespace may have proposed and unanswered: half of the node's limit, so that no namespace can block
-/// the others alone.
+/// Maximum bytes of in-flight proposals per namespace. It is half of the node's limit, so that a single namespace
+/// cannot block the others.
 pub const NAMESPACE_IN_FLIGHT_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX / 2;
-/// A namespace may use this much of its rate at once after a pause.
+/// Burst size, expressed as time at the namespace's rate.
 const BURST: Duration = Duration::from_secs(1);
-/// Most buckets kept. Above this, full ones are dropped, since they hold no information.
+/// Maximum number of buckets. Above it, full buckets are dropped, since they equal new ones.
 const BUCKETS_MAX: usize = 10_000;
 
 /// Limits what each namespace may use of this node.
@@ -56,12 +57,12 @@ impl Admission {
         share
     }
 
-    /// Most reads at past heights that run at a time for one namespace.
+    /// Maximum concurrent historical reads per namespace.
     pub fn past_reads_max(&self) -> usize {
         self.past_reads.namespace_max()
     }
 
-    /// Waits for a slot to read at a past height, for at most this long. `None`: the namespace has too many such reads.
+    /// Waits up to `wait_max` for a historical read permit. Returns `None` on timeout.
     pub async fn past_read(
         &self,
         namespace: NamespaceId,
@@ -77,7 +78,7 @@ impl Admission {
         self.per_second
     }
 
-    /// Requests that were refused.
+    /// Number of rejected requests.
     pub fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
@@ -108,7 +109,7 @@ impl Admission {
         debt.unwrap_or_default()
     }
 
-    /// Refuses a namespace that is still in debt, and returns when it will not be.
+    /// Rejects a namespace whose bucket is in debt, and returns the time until the debt is repaid.
     pub fn check_paid(&self, namespace: NamespaceId, now: Instant) -> Result<(), Duration> {
         let debt = self.charge(namespace, 0, now);
         self.count(!debt.is_zero());
@@ -138,7 +139,7 @@ impl Admission {
     }
 }
 
-/// How fast a bucket fills, and how much it holds.
+/// The refill rate and capacity of a token bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rate {
     /// Tokens per second; at least 1.
@@ -155,7 +156,7 @@ impl Rate {
     }
 }
 
-/// The level of a bucket, as the time at which it will be full. All costs are times: see [`Rate::time_for`].
+/// A token bucket, stored as the time at which it will be full. Costs are durations: see [`Rate::time_for`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TokenBucket {
     full_at: Instant,
@@ -167,17 +168,17 @@ impl TokenBucket {
         TokenBucket { full_at: now }
     }
 
-    /// True if the bucket has gained all that it can hold.
+    /// Returns true if the bucket is at capacity.
     pub fn is_full(self, now: Instant) -> bool {
         self.full_at <= now
     }
 
-    /// How long the bucket is in debt.
+    /// Returns the time until the bucket's debt is repaid.
     pub fn debt(self, rate: Rate, now: Instant) -> Duration {
         self.full_at.saturating_duration_since(now).saturating_sub(rate.burst)
     }
 
-    /// Takes tokens whether or not they are there, and returns how long the bucket is in debt afterwards.
+    /// Takes tokens unconditionally, and returns the time until the resulting debt is repaid.
     pub fn take(&mut self, rate: Rate, cost: Duration, now: Instant) -> Duration {
         let full_at = self.full_at.max(now);
         // A cost beyond the clock's range can never be paid.
@@ -185,8 +186,8 @@ impl TokenBucket {
         self.debt(rate, now)
     }
 
-    /// Takes tokens if they are there, or returns how long to wait. A cost above the burst is accepted when the bucket
-    /// is full.
+    /// Takes tokens if available, or returns how long to wait. A cost above the burst is admitted when the bucket is
+    /// full.
     pub fn try_take(&mut self, rate: Rate, cost: Duration, now: Instant) -> Result<(), Duration> {
         let missing = self.full_at.saturating_duration_since(now) + cost.min(rate.burst);
         let missing = missing.saturating_sub(rate.burst);
@@ -227,7 +228,8 @@ impl<K: Copy + Eq + Hash> Shares<K> {
     }
 }
 
-/// Part of a holder's usage, until this is dropped. The last one removes the holder, as requests choose the names.
+/// Part of a holder's usage, released on drop. The last share removes the holder's entry: requests choose the keys, so
+/// the map would otherwise grow without bound.
 #[derive(Debug)]
 pub struct Share<K: Copy + Eq + Hash> {
     held: Holdings<K>,
@@ -254,24 +256,24 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn a_namespace_gets_its_rate_and_a_second_of_it_at_once() {
+    fn rate_limit_allows_one_second_burst_per_namespace() {
         let (admission, mut now) = (Admission::new(100), Instant::now());
         let (one, other) = (NamespaceId(1), NamespaceId(2));
         assert_eq!(admission.admit(one, 60, now), Ok(()));
         assert_eq!(admission.admit(one, 60, now), Err(Duration::from_millis(200)));
-        assert_eq!(admission.admit(other, 60, now), Ok(()), "each has its own");
-        assert_eq!(admission.admit(one, 40, now), Ok(()), "what was refused was not counted");
+        assert_eq!(admission.admit(other, 60, now), Ok(()), "each namespace has its own bucket");
+        assert_eq!(admission.admit(one, 40, now), Ok(()), "rejected requests are not charged");
         now += Duration::from_millis(200);
         assert_eq!(admission.admit(one, 20, now), Ok(()));
         assert!(admission.admit(one, 1, now).is_err());
         now += Duration::from_secs(60);
-        assert_eq!(admission.admit(one, 100, now), Ok(()), "no more than a second is saved up");
+        assert_eq!(admission.admit(one, 100, now), Ok(()), "the burst is capped at one second");
         assert!(admission.admit(one, 1, now).is_err());
         assert_eq!(admission.refused(), 3);
     }
 
     #[test]
-    fn what_is_larger_than_the_bucket_is_let_in_when_it_is_full_and_paid_for_afterwards() {
+    fn rate_limit_admits_oversized_request_when_bucket_is_full() {
         let (admission, mut now) = (Admission::new(100), Instant::now());
         let one = NamespaceId(1);
         assert_eq!(admission.admit(one, 300, now), Ok(()));
@@ -283,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn work_costs_what_the_namespace_could_have_done_meanwhile() {
+    fn rate_limit_charges_work_by_elapsed_time() {
         let (admission, now) = (Admission::new(100), Instant::now());
         let one = NamespaceId(1);
         assert_eq!(admission.charge_time(one, Duration::from_millis(600), now), Duration::ZERO);
@@ -292,11 +294,11 @@ mod tests {
         assert!((0.49..0.51).contains(&waits.as_secs_f64()), "{waits:?}");
         assert_eq!(admission.check_paid(one, now), Err(waits));
         assert_eq!(admission.check_paid(one, now + waits), Ok(()));
-        assert_eq!(admission.check_paid(NamespaceId(2), now), Ok(()), "each pays for itself");
+        assert_eq!(admission.check_paid(NamespaceId(2), now), Ok(()), "namespaces are charged separately");
     }
 
     #[test]
-    fn a_namespace_cannot_fill_the_log_alone() {
+    fn in_flight_bytes_are_limited_per_namespace() {
         let (admission, max) = (Admission::new(0), NAMESPACE_IN_FLIGHT_BYTES_MAX);
         let (busy, calm) = (NamespaceId(1), NamespaceId(2));
         let first = admission.propose(busy, max - 10);
@@ -308,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_of_the_past_that_waits_too_long_is_refused_and_counted() {
+    async fn historical_read_timeout_is_rejected_and_counted() {
         let (admission, busy) = (Admission::new(0), NamespaceId(1));
         let mut running = Vec::new();
         for _ in 0..admission.past_reads_max() {
@@ -322,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_rate_nothing_is_counted_and_full_buckets_are_dropped() {
+    fn buckets_are_skipped_without_rate_and_evicted_when_full() {
         let now = Instant::now();
         let free = Admission::new(0);
         assert_eq!(free.admit(NamespaceId(1), u64::MAX, now), Ok(()));
@@ -330,20 +332,20 @@ mod tests {
         assert!(free.buckets.lock().is_empty());
         let admission = Admission::new(10);
         for namespace in 1..=BUCKETS_MAX as u64 {
-            admission.admit(NamespaceId(namespace), 1, now).expect("its first");
+            admission.admit(NamespaceId(namespace), 1, now).expect("the bucket is full");
         }
         let later = now + Duration::from_secs(5);
-        admission.admit(NamespaceId(0), 1, later).expect("its first");
+        admission.admit(NamespaceId(0), 1, later).expect("the bucket is full");
         assert_eq!(admission.buckets.lock().len(), 1);
     }
 
     #[test]
-    fn each_holder_has_its_own_limit_and_nothing_is_kept_of_those_that_left() {
+    fn quota_is_per_holder_and_removes_idle_holders() {
         let shares = Shares::default();
-        let first = shares.take(1, 6, 10).expect("it has nothing yet");
-        let second = shares.take(1, 4, 10).expect("just as much as it may have");
+        let first = shares.take(1, 6, 10).expect("the holder has no usage");
+        let second = shares.take(1, 4, 10).expect("exactly at the limit");
         assert!(shares.take(1, 1, 10).is_none());
-        let other = shares.take(2, 1, 10).expect("another one's share is its own");
+        let other = shares.take(2, 1, 10).expect("holders are independent");
         drop(first);
         assert!(shares.take(1, 6, 10).is_some());
         drop((second, other));
@@ -351,17 +353,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_larger_than_a_share_goes_alone() {
+    fn quota_admits_oversized_request_when_idle() {
         let shares = Shares::default();
-        let large = shares.take(1, 100, 10).expect("it goes");
+        let large = shares.take(1, 100, 10).expect("the holder is idle");
         assert!(shares.take(1, 1, 10).is_none());
         drop(large);
-        let _small = shares.take(1, 1, 10).expect("there is room again");
-        assert!(shares.take(1, 100, 10).is_none(), "and then it waits for the others");
+        let _small = shares.take(1, 1, 10).expect("the quota is free again");
+        assert!(shares.take(1, 100, 10).is_none(), "an oversized request needs an idle holder");
     }
 
     #[test]
-    fn tokens_wait_for_those_before_them() {
+    fn token_bucket_accumulates_debt() {
         let (rate, start) = (Rate { per_second: MIB, burst: Duration::ZERO }, Instant::now());
         let mut bucket = TokenBucket::new(start);
         assert_eq!(bucket.take(rate, rate.time_for(MIB), start), SECOND);
@@ -371,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_saves_up_the_burst_only() {
+    fn token_bucket_refills_only_up_to_burst() {
         let burst = SECOND / 10;
         let (rate, start) = (Rate { per_second: 10 * MIB, burst }, Instant::now());
         let mut bucket = TokenBucket::new(start);
@@ -382,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn an_hour_of_takers_gets_the_rate() {
+    fn token_bucket_holds_rate_over_one_hour() {
         let (rate, start) = (Rate { per_second: MIB, burst: SECOND / 10 }, Instant::now());
         let (mut bucket, mut now, mut passed) = (TokenBucket::new(start), start, 0);
         while now < start + 3600 * SECOND {

@@ -1,6 +1,6 @@
-//! An answer that everybody shares who asks for it meanwhile.
+//! Coalesces concurrent requests and caches the result, like Go's `singleflight`.
 //!
-//! Owns its age. Must never make two at a time: the work does not grow with the number of those who ask.
+//! At most one computation runs at a time, so the work does not grow with the number of callers.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Mutex;
 
-/// The newest answer.
+/// A cached result that concurrent callers share.
 #[derive(Clone)]
 pub struct Latest<T> {
     age_max: Duration,
@@ -22,13 +22,13 @@ struct Made<T> {
 }
 
 impl<T: Clone + Send + 'static> Latest<T> {
-    /// Answers may be this old. With zero, only those who wait at the same time share one.
+    /// Caches results for `age_max`. With zero, only callers that wait at the same time share a result.
     pub fn new(age_max: Duration) -> Latest<T> {
         Latest { age_max, made: Arc::default() }
     }
 
-    /// The newest answer if it is recent or was begun after this request, else a new one. The work must end by itself: if it
-    /// asks other nodes, it needs a time limit. Until it ends nobody gets an answer.
+    /// Returns the cached result if it is recent or its computation started after this call; otherwise runs `make`. All
+    /// callers block until `make` finishes, so it needs a timeout if it contacts other nodes.
     pub async fn get<E: Send + 'static>(
         &self,
         make: impl Future<Output = Result<T, E>> + Send + 'static,
@@ -40,14 +40,14 @@ impl<T: Clone + Send + 'static> Latest<T> {
         {
             return Ok(made.answer.clone());
         }
-        // It goes on if whoever asked leaves. Else those who come and go would have it begun again and again.
+        // Spawned so that it survives cancellation. Otherwise callers that disconnect would keep restarting the work.
         let making = tokio::spawn(async move {
             let begun = Instant::now();
             let answer = make.await?;
             *made = Some(Made { begun, ended: Instant::now(), answer: answer.clone() });
             Ok(answer)
         });
-        making.await.expect("making an answer does not panic")
+        making.await.expect("the computation does not panic")
     }
 }
 
@@ -63,14 +63,14 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// Makes the next number.
+    /// Increments the counter and returns its new value.
     async fn count(made: Arc<AtomicU64>) -> Result<u64, Infallible> {
         tokio::task::yield_now().await;
         Ok(made.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
     #[tokio::test]
-    async fn an_answer_is_shared_while_it_is_recent() {
+    async fn result_is_cached_while_recent() {
         for (age_max, expected) in [(HOUR, 1), (Duration::ZERO, 50)] {
             let (latest, made) = (Latest::new(age_max), Arc::default());
             for _ in 0..50 {
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_who_wait_share_the_next_answer() {
+    async fn concurrent_callers_share_next_result() {
         let (latest, made) = (Latest::new(Duration::ZERO), Arc::new(AtomicU64::new(0)));
         let (begin, begun) = oneshot::channel();
         let (end, ended) = oneshot::channel::<()>();
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_leaves_does_not_end_the_work() {
+    async fn cancelled_caller_does_not_abort_computation() {
         let (latest, made) = (Latest::new(HOUR), Arc::new(AtomicU64::new(0)));
         let (begin, begun) = oneshot::channel();
         let (end, ended) = oneshot::channel::<()>();
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failure_is_not_kept() {
+    async fn error_is_not_cached() {
         let latest = Latest::new(HOUR);
         assert_eq!(latest.get(async { Err("no") }).await, Err("no"));
         assert_eq!(latest.get(async { Ok::<u64, &str>(7) }).await, Ok(7));

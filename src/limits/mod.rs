@@ -1,6 +1,6 @@
-//! Limits on what one user of a node takes from the others: rates, shares and permits.
+//! Rate limits, quotas and permits that keep one user of a node from starving the others.
 //!
-//! Owns the arithmetic and the books. Must never know what is limited, nor how a refusal is reported.
+//! These types only do the accounting. Callers decide what is limited and how a rejection is reported.
 
 pub mod admission;
 pub mod latest;

@@ -1,8 +1,7 @@
-//! Limits concurrent reads and proofs at past heights, which may read many rows: one namespace may use half of the
-//! slots.
+//! Limits concurrent historical reads and proofs, which may read many rows.
 //!
-//! Owns the order in which they run. Must never let a namespace delay another by the number of its requests: its excess
-//! waits in its own queue.
+//! One namespace may use half of the slots. Its excess requests wait in its own queue, so that they cannot delay other
+//! namespaces.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use ledger_types::NamespaceId;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Fewest slots: some of these reads wait for the disk.
+/// Minimum number of slots, since some of these reads block on disk I/O.
 const SLOTS_MIN: usize = 4;
 
 type Namespaces = Arc<Mutex<HashMap<NamespaceId, Arc<Semaphore>>>>;
@@ -32,7 +31,7 @@ impl PastReads {
         PastReads { slots, namespace_max: max / 2, namespaces: Arc::default() }
     }
 
-    /// Most slots that one namespace may use.
+    /// Maximum number of slots for one namespace.
     pub fn namespace_max(&self) -> usize {
         self.namespace_max
     }
@@ -56,7 +55,7 @@ impl PastReads {
     }
 }
 
-/// A slot, or the wait for one, until this is dropped.
+/// A slot or a queue position, released on drop.
 #[derive(Debug)]
 pub struct PastReadPermit {
     namespaces: Namespaces,
@@ -84,14 +83,14 @@ mod tests {
 
     use super::*;
 
-    /// A slot if one is free at once.
+    /// Acquires a slot if one is free immediately.
     async fn now(reads: &PastReads, namespace: u64) -> Option<PastReadPermit> {
         let permit = reads.acquire(NamespaceId(namespace));
         tokio::time::timeout(Duration::from_millis(1), permit).await.ok()
     }
 
     #[tokio::test]
-    async fn a_namespace_has_half_of_the_turns_however_much_it_asks() {
+    async fn namespace_gets_at_most_half_of_the_slots() {
         let reads = PastReads::new(2);
         assert_eq!(reads.namespace_max(), 2);
         let busy = (now(&reads, 1).await.unwrap(), now(&reads, 1).await.unwrap());
@@ -99,10 +98,10 @@ mod tests {
         let calm = (now(&reads, 2).await.unwrap(), now(&reads, 3).await.unwrap());
         assert!(now(&reads, 4).await.is_none(), "all are taken");
         drop(calm.0);
-        assert!(now(&reads, 1).await.is_none(), "what is free is not for the busy one");
-        drop(now(&reads, 4).await.expect("but for others"));
+        assert!(now(&reads, 1).await.is_none(), "the busy namespace is at its limit");
+        drop(now(&reads, 4).await.expect("another namespace gets the free slot"));
         drop((busy, calm.1));
-        assert!(reads.namespaces.lock().is_empty(), "nothing is kept of those that left");
+        assert!(reads.namespaces.lock().is_empty(), "idle namespaces are removed");
         assert_eq!(reads.slots.available_permits(), 4);
     }
 }

@@ -1,6 +1,7 @@
-//! Answers of a stream that wait for their client, counted as memory of its connection.
+//! A queue of streaming responses, charged to the memory budget of the client's connection.
 //!
-//! Owns the backpressure: answers must not pile up for a client that does not read. Must never lose a created answer.
+//! Backpressure keeps responses from piling up for a client that does not read. The producer waits before it creates a
+//! response; a response that was already created is never dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,20 +17,20 @@ use super::connections::{Caller, HeldMemory, Side};
 /// Pause between checks for free memory.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// An answer, with the memory reserved for it.
+/// A response and the memory reserved for it.
 pub(crate) struct CountedAnswer<T> {
     answer: Result<T, Status>,
     _held: Option<HeldMemory>,
 }
 
-/// The sending end of a stream of answers.
+/// The sending end of a response stream.
 pub(crate) struct AnswerSender<T> {
     sender: mpsc::Sender<CountedAnswer<T>>,
-    /// Holds no bytes itself: answers reserve theirs for the same connection.
+    /// Holds no bytes itself; each response reserves its own on the same connection.
     memory: Option<HeldMemory>,
 }
 
-/// Creates a queue for up to `places` answers to the client of a request with these extensions.
+/// Creates a queue of up to `places` responses for the client of the request with these extensions.
 pub(crate) fn answer_channel<T: Send + 'static>(
     places: usize,
     extensions: &Extensions,
@@ -42,7 +43,7 @@ pub(crate) fn answer_channel<T: Send + 'static>(
 }
 
 impl<T: Message> AnswerSender<T> {
-    /// Waits until another answer may be created. False if the client has disconnected.
+    /// Waits until there is memory for another response. Returns false if the client has disconnected.
     pub(crate) async fn has_room(&self) -> bool {
         while !self.memory.as_ref().is_none_or(HeldMemory::has_room) {
             tokio::select! {
@@ -53,14 +54,14 @@ impl<T: Message> AnswerSender<T> {
         !self.sender.is_closed()
     }
 
-    /// Counts an answer until the transport takes it.
+    /// Charges a response to the connection until the transport takes it.
     pub(crate) fn count(&self, answer: Result<T, Status>) -> CountedAnswer<T> {
         let bytes = answer.as_ref().map_or(0, Message::encoded_len) as u64;
         let held = self.memory.as_ref().map(|memory| memory.another(bytes));
         CountedAnswer { answer, _held: held }
     }
 
-    /// Queues an answer, once there is room for it. False if the client has disconnected.
+    /// Queues a response, waiting for capacity. Returns false if the client has disconnected.
     pub(crate) async fn send(&self, answer: CountedAnswer<T>) -> bool {
         self.sender.send(answer).await.is_ok()
     }
@@ -81,7 +82,7 @@ mod tests {
     use crate::listener::connections::lone_caller;
 
     #[tokio::test]
-    async fn no_more_is_made_than_the_connection_may_hold() {
+    async fn producer_waits_for_connection_memory() {
         let (caller, held) = lone_caller(1 << 20);
         let mut extensions = Extensions::new();
         extensions.insert(caller);
@@ -91,7 +92,7 @@ mod tests {
         assert!(outgoing.has_room().await);
         assert!(outgoing.send(outgoing.count(Ok(answer()))).await);
         assert!(held() > 600_000);
-        // There is room for another one once the first is read.
+        // Reading the first response frees memory for another.
         let (has_room, read) = tokio::join!(biased; outgoing.has_room(), answers.next());
         assert!(has_room);
         assert_eq!((read.unwrap().unwrap(), held()), (answer(), 0));

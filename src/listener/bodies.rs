@@ -1,7 +1,7 @@
-//! Request and answer bodies, whose bytes are counted for their connection.
+//! Request and response bodies with per-connection memory accounting.
 //!
-//! Owns the time limit for a message to arrive, and the refusal when memory runs out. Must never refuse an answer that
-//! may belong to an executed write.
+//! A request fails if its message does not arrive in time or if memory runs out. A response that may belong to an
+//! executed write is never rejected.
 
 use std::collections::VecDeque;
 use std::future::Future as _;
@@ -25,7 +25,7 @@ use crate::error::Failure;
 const FRAME_HEAD_BYTES: usize = 5;
 /// Longest message that a node sends.
 const NODE_MESSAGE_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX + 4096;
-/// Answers up to this size are counted but never refused. Answers to writes are smaller.
+/// Responses up to this size are charged but never rejected. Responses to writes are smaller.
 const ANSWER_BYTES_FREE: usize = 64 * 1024;
 
 /// The incomplete message at the end of a body.
@@ -54,7 +54,7 @@ impl PartialMessage {
         (head + body, is_whole)
     }
 
-    /// The message's length from its head; 0 until the head is complete.
+    /// The message length from its frame header; 0 until the header is complete.
     fn len(self) -> usize {
         let [_, len @ ..] = self.head;
         if self.head_bytes < FRAME_HEAD_BYTES { 0 } else { u32::from_be_bytes(len) as usize }
@@ -65,16 +65,16 @@ impl PartialMessage {
     }
 }
 
-/// Time limits for the arrival of a request's messages.
+/// Timeouts for receiving a request's messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Arrival {
-    /// The whole body within this time.
+    /// One timeout for the whole body.
     Whole(Duration),
-    /// Each message by itself.
+    /// Separate timeouts for each message.
     Each {
-        /// From its first byte.
+        /// Timeout from a message's first byte.
         message: Duration,
-        /// Between two messages, if that has a limit.
+        /// Optional idle timeout between two messages.
         silence: Option<Duration>,
     },
 }
@@ -89,7 +89,7 @@ pub(crate) struct RequestBody {
     check: Option<ChecksumCheck>,
     /// Data withheld until its last message is complete and checked.
     unchecked: VecDeque<Bytes>,
-    /// Set while data is expected within a time limit.
+    /// Set while a timeout is running.
     time_is_up: Option<Pin<Box<Sleep>>>,
 }
 
@@ -101,7 +101,7 @@ impl RequestBody {
         RequestBody { inner, held, arrival, partial, check, unchecked, time_is_up: None }
     }
 
-    /// The same for messages with checksums: a message is passed on only after its checksum was verified.
+    /// Enables checksum verification: a message is passed on only after its checksum is verified.
     pub(crate) fn with_checksums(self) -> RequestBody {
         RequestBody { check: Some(ChecksumCheck::default()), ..self }
     }
@@ -139,7 +139,7 @@ impl RequestBody {
         Ok(())
     }
 
-    /// Tracks the messages in `data`. False if one is damaged.
+    /// Tracks message boundaries in `data`. Returns false if a message is corrupt.
     fn follow(&mut self, mut data: &[u8]) -> bool {
         while !data.is_empty() {
             let (taken, is_whole) = self.partial.take(data);
@@ -208,7 +208,8 @@ impl HttpBody for RequestBody {
     }
 }
 
-/// The body of an answer. Each piece is counted until it was sent: if the client does not read, it stays in memory.
+/// The body of a response. Each chunk is charged until it is sent, since it stays in memory if the client does not
+/// read.
 pub(crate) struct AnswerBody {
     inner: Body,
     place: RequestPlace,
@@ -235,14 +236,14 @@ impl AnswerBody {
     }
 }
 
-/// The trailers that end an answer early.
+/// Builds the trailers that end a response early.
 pub(crate) fn trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::new();
-    status.add_header(&mut trailers).expect("the node's own refusals are legal headers");
+    status.add_header(&mut trailers).expect("the node's own statuses are valid headers");
     trailers
 }
 
-/// A part of an answer, with the memory reserved for it.
+/// A chunk of a response and the memory reserved for it.
 struct Piece {
     data: Bytes,
     _held: HeldMemory,

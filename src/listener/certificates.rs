@@ -1,7 +1,7 @@
-//! The certificate with which this node answers clients, and the authorities that vouch for theirs.
+//! The node's TLS server certificate and the CAs that verify client certificates.
 //!
-//! Owns the files and what is made of them. Must never use half of a change: certificate, key and authorities are taken
-//! over together, and only if they fit.
+//! The files are reloaded periodically. Certificate, key and CAs are replaced atomically, and only if they are valid
+//! together.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,28 +23,28 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 /// The names of these files in a Kubernetes secret.
 const FILES: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
-/// Time between two looks at the files. Their modification times do not count: Kubernetes exchanges links.
+/// Interval between reloads. Contents are compared instead of modification times, because Kubernetes swaps symlinks.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Why certificates cannot be used.
+/// An error loading the TLS files.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum CertificateError {
-    #[error("{path} cannot be read")]
+    #[error("failed to read {path}")]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("{file} is no PEM file of its kind")]
+    #[error("failed to parse {file} as PEM")]
     Pem { file: &'static str, source: PemError },
     #[error("{file} has no certificate")]
     Empty { file: &'static str },
-    #[error("the certificate in {file} cannot be understood")]
+    #[error("failed to parse the certificate in {file}")]
     Malformed { file: &'static str },
-    #[error("tls.crt and tls.key cannot be used together")]
+    #[error("tls.crt and tls.key are not a valid key pair")]
     Pair(#[source] rustls::Error),
-    #[error("ca.crt cannot vouch for clients")]
+    #[error("failed to build a client certificate verifier from ca.crt")]
     Authorities(#[from] VerifierBuilderError),
 }
 
-/// A directory with the certificate, its key, and the authorities.
+/// A directory with the certificate, its key and the CA certificates.
 #[derive(Debug)]
 pub struct Certificates {
     directory: PathBuf,
@@ -59,13 +59,13 @@ struct Loaded {
 }
 
 impl Certificates {
-    /// Reads `tls.crt`, `tls.key` and `ca.crt`. Without the last one no client can prove who it is.
+    /// Reads `tls.crt`, `tls.key` and `ca.crt`. Without `ca.crt`, clients cannot authenticate.
     pub fn open(directory: &Path) -> Result<Certificates, CertificateError> {
         let loaded = Loaded::new(read(directory)?)?;
         Ok(Certificates { directory: directory.to_owned(), current: RwLock::new(loaded) })
     }
 
-    /// For new connections.
+    /// Returns the TLS configuration for new connections.
     pub(super) fn config(&self) -> Arc<ServerConfig> {
         self.current.read().config.clone()
     }
@@ -75,8 +75,7 @@ impl Certificates {
         self.current.read().expires_at_s
     }
 
-    /// Takes over changed files. Returns whether the authorities are others now. After an error the earlier files stay in
-    /// use.
+    /// Reloads the files if they changed. Returns true if the CAs changed. On error, the previous files stay in use.
     fn reload(&self) -> Result<bool, CertificateError> {
         let files = read(&self.directory)?;
         if files == self.current.read().files {
@@ -86,11 +85,11 @@ impl Certificates {
         let mut current = self.current.write();
         let has_other_authorities = loaded.files[2] != current.files[2];
         *current = loaded;
-        info!(expires_at_s = current.expires_at_s, "the node has a new certificate");
+        info!(expires_at_s = current.expires_at_s, "reloaded TLS certificate");
         Ok(has_other_authorities)
     }
 
-    /// Keeps reading the files. `distrust` is called when the authorities have changed.
+    /// Reloads the files periodically. Calls `distrust` when the CAs have changed.
     pub async fn follow(&self, expiry: IntGauge, distrust: impl Fn()) {
         let mut complaint = String::new();
         loop {
@@ -106,7 +105,7 @@ impl Certificates {
                 Err(error) if error.to_string() == complaint => {}
                 Err(error) => {
                     complaint = error.to_string();
-                    warn!(%error, "changed certificates cannot be used; the earlier ones are");
+                    warn!(%error, "failed to reload TLS certificate; keeping the previous one");
                 }
             }
         }
@@ -174,8 +173,8 @@ fn roots(authorities: &[u8]) -> Result<RootCertStore, CertificateError> {
     Ok(roots)
 }
 
-/// Who a client is by its certificate, which an authority has vouched for: the first URI in it, else the first DNS name.
-/// `None` if it has neither. The common name never counts.
+/// Returns the identity in a verified client certificate: its first URI SAN, or else its first DNS SAN. `None` if it
+/// has neither. The common name is ignored.
 pub(super) fn identity_of(certificate: &CertificateDer<'_>) -> Option<Identity> {
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let names = certificate.subject_alternative_name().ok()??;
@@ -225,7 +224,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn files_are_taken_over_together_or_not_at_all() {
+    fn reload_is_atomic() {
         let directory = tempfile::tempdir().unwrap();
         let (one, other) = (authority(), authority());
         issue(directory.path(), &one);
@@ -249,7 +248,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_client_is_called_as_its_certificate_says_and_never_by_its_common_name() {
+    fn identity_comes_from_san_not_common_name() {
         let authority = authority();
         let named = |names: Vec<SanType>| {
             let mut parameters = CertificateParams::new(Vec::new()).unwrap();

@@ -1,7 +1,7 @@
-//! The connections of a listener, and what each may use: a slot, and memory for its requests.
+//! A listener's connection table, which limits the number of connections and the memory for their requests.
 //!
-//! Owns the table of connections, its limits, and which idle connection is evicted when it is full. Must never close
-//! one that has a request in progress, unless its client is no longer trusted.
+//! When the table is full, an idle connection is evicted. A connection with a request in progress is closed only if its
+//! client is no longer trusted.
 
 mod accept;
 mod connection;
@@ -23,7 +23,7 @@ pub use connection::{
 
 use crate::metrics::ListenerMetrics;
 
-/// Connections to scan for an idle one. An address with many connections is soon found.
+/// Maximum connections to scan for an idle one. A small sample soon finds an address with many connections.
 const SCAN_MAX: usize = 64;
 
 /// Connection limits of a listener.
@@ -55,7 +55,7 @@ struct Table {
     next_scan: u64,
 }
 
-/// A connection with a slot, and the notice that it is evicted itself.
+/// An admitted connection and its eviction signal.
 type JoinedCaller = (Arc<Caller>, oneshot::Receiver<()>);
 
 impl Connections {
@@ -76,12 +76,12 @@ impl Connections {
         Connections::new(limits, MemoryLimits { clients: bytes, nodes: 0 }, metrics)
     }
 
-    /// Gives a new connection a slot, evicting an idle one if necessary. `None` if there is no room.
+    /// Gives a new connection a slot, evicting an idle one if necessary. Returns `None` if no slot can be freed.
     fn join(self: &Arc<Self>, address: SocketAddr) -> Option<JoinedCaller> {
         self.admit(address, false)
     }
 
-    /// The same for somebody who gets a slot in any case.
+    /// Gives a new connection a slot regardless of the limits.
     fn join_anyway(self: &Arc<Self>, address: SocketAddr) -> Option<JoinedCaller> {
         self.admit(address, true)
     }
@@ -144,7 +144,7 @@ impl Connections {
 
     fn close(&self, table: &mut Table, caller: &Caller) {
         if let Some(close) = caller.close.lock().take() {
-            // An error means that it has just closed by itself.
+            // A send error means that the connection has just closed.
             let _ = close.send(());
         }
         self.remove(table, caller);
@@ -164,7 +164,8 @@ impl Connections {
         self.metrics.open.dec();
     }
 
-    /// Closes the connections of clients that lost a permission, whatever is in progress on them. Those of other nodes stay.
+    /// Closes the connections of clients that lost a permission, even with requests in progress. Connections from other
+    /// nodes stay open.
     pub fn revoke(&self, is_revoked: impl Fn(&Identity) -> bool) {
         let mut table = self.table.lock();
         let is_meant = |caller: &&Arc<Caller>| {
@@ -177,7 +178,7 @@ impl Connections {
         }
     }
 
-    /// Evicts an idle connection because the process ran out of something that connections need.
+    /// Evicts an idle connection because the process ran out of file descriptors or memory.
     fn make_room(&self) {
         self.displace(&mut self.table.lock(), None);
     }
@@ -207,7 +208,7 @@ pub(crate) fn lone_caller(bytes: u64) -> (Arc<Caller>, impl Fn() -> u64) {
     let limits = ConnectionLimits { total: 1, per_address: 1 };
     let all = Connections::new(limits, MemoryLimits { clients: bytes, nodes: bytes }, metrics);
     let address = SocketAddr::from(([127, 0, 0, 1], 1));
-    let (caller, _closed) = all.join(address).expect("the first");
+    let (caller, _closed) = all.join(address).expect("the table is empty");
     (caller, move || held.get().cast_unsigned())
 }
 

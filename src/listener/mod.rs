@@ -1,7 +1,6 @@
-//! What a client takes from this node before a handler runs: connections, memory, streams, and the time to send and
-//! read.
+//! Resource limits that apply before a handler runs: connections, memory, streams, and send and read timeouts.
 //!
-//! Owns these limits for both listeners. Must never know a method's meaning.
+//! They cover both listeners and are independent of the semantics of any method.
 
 pub mod answer_channel;
 pub mod bodies;

@@ -1,7 +1,7 @@
-//! Permits for streams on this node, limited in total and per client.
+//! Stream permits, limited per node and per client.
 //!
-//! Owns what counts as one client: until clients have identities, everything from one address. Must never count a
-//! stream for a client if another node has counted it already.
+//! Clients are distinguished by address. A stream is not counted against its client if the forwarding node has already
+//! counted it.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
@@ -40,7 +40,7 @@ impl From<IpAddr> for ClientAddress {
     }
 }
 
-/// True if a request comes from the machine of this node. Nobody else can have a connection with such an address.
+/// Returns true if a request comes from this node's host. A remote host cannot connect from such an address.
 pub(crate) fn is_from_here(extensions: &Extensions) -> bool {
     let ends = extensions.get::<TcpConnectInfo>();
     let ends = ends.and_then(|ends| Some((ends.remote_addr()?.ip(), ends.local_addr()?.ip())));
@@ -53,9 +53,9 @@ pub(crate) fn is_from_here(extensions: &Extensions) -> bool {
 /// Why no permit is available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NoPlace {
-    /// All are taken.
+    /// The node's limit is reached.
     Node,
-    /// The client holds as many as it may.
+    /// The client's limit is reached.
     Client,
 }
 
@@ -104,7 +104,7 @@ impl Drop for StreamPlace {
     }
 }
 
-/// Answers streamed to one client.
+/// Responses streamed to one client.
 pub(crate) type AnswerStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Makes the stream hold its permit until it is dropped.
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_one_however_it_writes_its_address() {
+    fn client_address_is_canonicalized() {
         for own in ["127.0.0.2", "::1", "::ffff:127.0.0.1"] {
             assert_eq!(client(own), client("127.0.0.1"), "{own}");
         }
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn one_client_cannot_take_every_place() {
+    fn one_client_cannot_take_all_permits() {
         let metrics = RequestMetrics::new().data_streams;
         let places = Places::new(4, metrics.clone());
         let (greedy, other) = (Some(client("10.0.0.1")), Some(client("10.0.0.2")));
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(places.take(greedy, 2).unwrap_err(), NoPlace::Client);
         let _others = (places.take(other, 2).unwrap(), places.take(None, 2).unwrap());
         assert_eq!(places.take(other, 2).unwrap_err(), NoPlace::Node);
-        // A refusal because of the node's limit does not count against the client.
+        // A rejection due to the node's limit does not count against the client.
         drop(first);
         let _third = places.take(other, 2).unwrap();
         assert_eq!(places.take(None, 2).unwrap_err(), NoPlace::Node);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_is_here_if_both_ends_have_one_address_or_it_is_a_loopback_one() {
+    fn caller_is_local_for_loopback_or_same_address() {
         let is_here = |remote: &str, local: &str| {
             let mut extensions = Extensions::default();
             let [remote_addr, local_addr] = [remote, local].map(|one| Some(one.parse().unwrap()));

@@ -1,10 +1,10 @@
-//! Streams of answers that nobody reads.
+//! Ends response streams whose client has stopped reading.
 //!
-//! Owns how long a client may leave answers unread. After that, the stream's resources are released, including its
-//! permit, and a client that resumes reading receives the reason. Must never end a stream that has nothing to send.
+//! After the timeout, the stream's resources are released, including its permit, and a client that resumes reading
+//! receives the error. A stream that has nothing to send never times out.
 //!
-//! The transport polls for the next part of an answer only once the client has room for it. So when a part was returned
-//! and no further poll follows, the stream is waiting for its client.
+//! The transport polls for the next frame only when flow control allows it to send. So if a frame was returned and no
+//! further poll follows, the stream is blocked on its client.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -22,28 +22,28 @@ use super::bodies::{AnswerBody, trailers};
 use super::places::StreamPlace;
 use crate::error::Failure;
 
-/// What a stream of answers needs in addition to them.
+/// The permit and read timeout of a response stream.
 pub(crate) struct StreamParts {
     /// Its permit, if no handler holds one.
     pub(crate) place: Option<StreamPlace>,
-    /// Why it ends if nobody reads it.
+    /// The error with which the stream ends on timeout.
     pub(crate) ending: Failure,
-    /// How long its client may leave available answers unread.
+    /// How long the client may leave available responses unread.
     pub(crate) time_max: Duration,
     /// Counts streams that ended for this reason.
     pub(crate) ended: IntCounter,
 }
 
-/// A stream of answers that ends if its client reads nothing for too long.
+/// A response stream that ends if its client stops reading for too long.
 pub(crate) struct ReadInTime {
     shared: Arc<Mutex<Shared>>,
     watch: AbortHandle,
 }
 
 struct Shared {
-    /// `None` once nobody has read it for too long.
+    /// `None` after the timeout.
     answers: Option<(AnswerBody, Option<StreamPlace>)>,
-    /// Since when an answer has been waiting for the client.
+    /// Since when a response has been waiting for the client.
     waits_since: Option<Instant>,
     /// The final status, until it was sent.
     ending: Option<Status>,
@@ -68,7 +68,7 @@ impl Drop for ReadInTime {
     }
 }
 
-/// Ends the stream once its client has left available answers unread for too long.
+/// Ends the stream once its client has left available responses unread for too long.
 async fn watch(shared: Weak<Mutex<Shared>>, time_max: Duration, ended: IntCounter) {
     let mut next_scan = time_max;
     loop {
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_ends_once_its_client_leaves_what_there_is_and_not_for_silence() {
+    async fn stream_times_out_when_unread_but_not_when_idle() {
         let (caller, held) = lone_caller(1 << 20);
         let ended = RequestMetrics::new().idle_streams;
         let (sender, receiver) = mpsc::channel(4);

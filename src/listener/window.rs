@@ -1,4 +1,4 @@
-//! Limits how much of one stream may be in flight.
+//! Flow-control window that limits the in-flight writes of one stream.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tonic::Extensions;
 
 use super::connections::{Caller, HeldMemory, Side};
 
-/// The writes of a stream that were accepted and not answered yet.
+/// The writes of a stream that were accepted and have no response yet.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     writes: usize,
@@ -24,8 +24,8 @@ impl Window {
         Window { memory, ..Window::default() }
     }
 
-    /// True if another write may be read. It may be larger than the remaining room, so that even the largest write is
-    /// accepted; the next one waits for it. Without memory for more, writes are accepted one at a time.
+    /// Returns true if another write may be read. That write may overshoot the window, so that even the largest write
+    /// is accepted; the next one then waits. When the connection is out of memory, writes are accepted one at a time.
     pub(crate) fn has_room(&self) -> bool {
         let has_memory = || self.memory.as_ref().is_none_or(HeldMemory::has_room);
         self.writes < STREAM_WRITES_MAX
@@ -40,7 +40,7 @@ impl Window {
         self.count();
     }
 
-    /// Releases the room of an earlier write.
+    /// Releases the window space of an earlier write.
     pub(crate) fn give_back(&mut self, bytes: usize) {
         self.writes -= 1;
         self.bytes -= bytes;
@@ -60,7 +60,7 @@ mod tests {
     use crate::listener::connections::lone_caller;
 
     #[test]
-    fn a_window_is_full_by_count_and_by_bytes() {
+    fn window_is_limited_by_count_and_bytes() {
         let mut window = Window::default();
         for _ in 0..STREAM_WRITES_MAX {
             assert!(window.has_room());
@@ -71,13 +71,13 @@ mod tests {
         assert!(window.has_room());
         window.take(STREAM_BYTES_MAX);
         window.give_back(1);
-        assert!(!window.has_room(), "the large one is alone until it is answered");
+        assert!(!window.has_room(), "the oversized write fills the window");
         window.give_back(STREAM_BYTES_MAX);
         assert!(window.has_room());
     }
 
     #[test]
-    fn without_memory_one_write_goes_at_a_time() {
+    fn window_admits_one_write_at_a_time_without_memory() {
         const MIB: usize = 1 << 20;
         let (caller, held) = lone_caller(4 * MIB as u64);
         let mut extensions = Extensions::new();

@@ -1,9 +1,10 @@
-//! A request that this node is processing, from its headers to the shard that executes it here.
+//! The context of a request in progress, from its headers to its local execution.
 //!
-//! Owns what belongs to the request itself: its deadline, what its sender may do, who has counted it, and how large an
-//! answer its client accepts; and the wait for temporary obstacles, the check of the vault's owner, and the proposal of
-//! its command. Must never believe that another node forwarded it without that node's proof, nor be trusted for who
-//! owns a vault: apply checks that again.
+//! A call carries the request's deadline, permissions, admission state and response size limit. It resolves the route,
+//! waits out transient failures, checks the vault's owner and proposes the command.
+//!
+//! A request counts as forwarded by a node only if it carries that node's token. The ownership check is only an
+//! optimization: apply checks the owner again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,18 +37,18 @@ use crate::transport::forwarding_proof::FORWARDED_BY;
 pub const LEADER: &str = "ledger-leader";
 /// Response header with the shard that this leader leads.
 pub const SHARD: &str = "ledger-group";
-/// Requires the receiving node to answer the request itself or not at all. Nodes add it to what they forward. A client
-/// may send it too, but gains nothing by it.
+/// Requires the receiving node to serve the request itself or fail it. Nodes add it when forwarding. A client may send
+/// it too, but gains nothing by it.
 pub const FORWARDED: &str = "ledger-forwarded";
 pub(crate) const GRPC_TIMEOUT: &str = "grpc-timeout";
 /// The transport aborts a request at its deadline without giving a reason. Handlers stop this much earlier, so that
 /// they can send the error themselves.
 const MARGIN_MAX: Duration = Duration::from_millis(2);
-/// Bytes of an answer beyond its items: a token, a signed checkpoint with paths, and the lengths of 10,000 items.
+/// Overhead of a page beyond its items: a token, a signed checkpoint with paths, and the lengths of 10,000 items.
 const PAGE_FRAME_BYTES: usize = 128 * 1024;
-/// How long a request waits for a shard to elect a leader before it is refused.
+/// How long a request waits for a shard to elect a leader before it is rejected.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Pause between checks whether a temporary obstacle has passed.
+/// Interval between checks whether a transient failure has cleared.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a request waits for a new vault's first block.
 const ACTIVE_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -56,24 +57,24 @@ const ACTIVE_WAIT_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct Call {
     pub context: Arc<NodeContext>,
-    /// The time after which nobody waits for the answer.
+    /// The time after which the caller no longer waits for the response.
     pub deadline: Deadline,
-    /// It must not be forwarded, for example because another node has already done so.
+    /// True if the request must not be forwarded, for example because it already was.
     pub is_forwarded: bool,
-    /// The node that forwarded it, after a check of its identity. It has counted the request for its client.
+    /// The authenticated node that forwarded the request. That node has already counted it for its client.
     pub forwarder: Option<NodeId>,
-    /// Its headers. One that is forwarded keeps some of them.
+    /// The request headers. Some are passed on when forwarding.
     pub(super) metadata: Arc<MetadataMap>,
     pub(super) answer_limit: AnswerLimit,
-    /// What its sender must be allowed to do with the vaults that it names; `None` if that is not to be checked.
+    /// The permission that the sender needs on the requested vaults; `None` if no check is needed.
     permit: Option<Permit>,
-    /// The sender was checked, because the cluster is closed.
+    /// True if the sender is subject to authorization, because it is enabled.
     pub(super) is_checked: bool,
 }
 
 impl Call {
-    /// Accepts a request. Refuses one whose deadline has passed, one that its sender may not make, and any while the node
-    /// cannot serve.
+    /// Accepts a request. Rejects it if its deadline has expired, the sender lacks permission, or the node cannot
+    /// serve.
     pub(crate) fn begin<Q: ScopedRequest>(
         slot: &NodeSlot,
         request: Request<Q>,
@@ -82,7 +83,7 @@ impl Call {
         Ok((Call::begin_with(slot, metadata, &extensions, &message)?, message))
     }
 
-    /// The same for a handler that needs more of the request than its message.
+    /// Accepts a request whose handler needs more than the message.
     pub(crate) fn begin_with(
         slot: &NodeSlot,
         metadata: MetadataMap,
@@ -102,7 +103,7 @@ impl Call {
     ) -> Result<Call, Failure> {
         let deadline = Deadline::of(&metadata)?;
         let context = slot.node.get().ok_or_else(Failure::no_cluster)?.clone();
-        // Nodes also need one that waits until it may end: its vote counts.
+        // Other nodes still need a draining node while it waits to shut down, because its vote counts.
         let is_of_node = || !metadata.contains_key(FORWARDED_BY) && is_member(&context, &metadata);
         if context.draining.load(Ordering::Relaxed) && !is_of_node() {
             return Err(Failure::Draining);
@@ -126,13 +127,13 @@ impl Call {
         })
     }
 
-    /// Errors unless the sender may do this with the vault that the message names.
+    /// Errors unless the sender has the method's permission for the scope of the message.
     pub(crate) fn check_permission(&self, message: &impl ScopedRequest) -> Result<(), Failure> {
         let permit = self.permit.as_ref();
         permit.map_or(Ok(()), |permit| permit.check(&self.context, message.access_scope()))
     }
 
-    /// Errors unless the sender has another permission for this part of the data than the method needs anyway.
+    /// Errors unless the sender has `permission` for `scope`, in addition to the method's own permission.
     pub(crate) fn require(
         &self,
         permission: Permission,
@@ -172,7 +173,7 @@ impl Call {
         admitted.map_err(|after| Failure::RateLimited { namespace, max, after })
     }
 
-    /// Refuses a client ID that is bound to a secret, if the request does not carry that secret.
+    /// Rejects a client ID that is bound to a secret, unless the request carries that secret.
     pub(crate) fn check_client(&self, client: &str) -> Result<(), Failure> {
         let secret = self.metadata.get(CLIENT_SECRET).map(AsciiMetadataValue::as_encoded_bytes);
         match may_use_client(client, secret) {
@@ -181,12 +182,12 @@ impl Call {
         }
     }
 
-    /// Bytes after which a page for this client ends.
+    /// Maximum page size for this client, in bytes.
     pub(crate) fn page_bytes(&self) -> usize {
         self.answer_limit.page_bytes()
     }
 
-    /// Returns the answer if the client accepts a message of its size.
+    /// Returns the response if it is within the client's size limit.
     pub(crate) fn fitting<A: Message>(&self, answer: A) -> Result<A, Failure> {
         let max = self.answer_limit.0;
         match answer.encoded_len() <= max {
@@ -211,7 +212,7 @@ impl Call {
         }
     }
 
-    /// Adds the shard's leader to an answer.
+    /// Builds a response with headers that identify the shard and its leader.
     pub(crate) fn answer<A>(&self, shard: ShardId, body: A) -> Response<A> {
         let mut response = Response::new(body);
         let address = self.context.live_leader(shard).and_then(|node| self.address(node));
@@ -277,7 +278,7 @@ pub(crate) enum Place {
     There(RemoteNode),
 }
 
-/// The first epoch in which a request for this owner can be served, if the vault's row is not the owner's.
+/// If the vault's row does not match this owner, returns the first epoch in which the request can be served.
 fn expected_epoch(row: &VaultRow, owner: Owner) -> Option<OwnerEpoch> {
     let here = row.owned_row().owner_epoch;
     let is_owned = !row.is_released && (row.owner, here) == (owner.shard, owner.epoch);
@@ -285,8 +286,8 @@ fn expected_epoch(row: &VaultRow, owner: Owner) -> Option<OwnerEpoch> {
 }
 
 impl Call {
-    /// Decides which node serves a request for the vault. If the local metadata does not know the vault, refreshes it
-    /// once from the leader of `_system`. Waits briefly for temporary obstacles.
+    /// Decides which node serves a request for the vault. If the vault is not in the local metadata, refreshes it once
+    /// from the leader of `_system`. Waits briefly for transient failures to clear.
     pub(crate) async fn place(
         &self,
         vault: VaultRef,
@@ -316,10 +317,10 @@ impl Call {
         RouteRequest { vault, reach, local, forwarded, attempt }
     }
 
-    /// Decides, and waits for temporary obstacles to pass.
+    /// Resolves the route, and waits for transient failures to clear.
     pub(super) async fn resolve(&self, request: &RouteRequest) -> Result<Place, Failure> {
         let started = Instant::now();
-        // The node that forwarded a request can ask others while a shard has no leader.
+        // The forwarding node can try other nodes while a shard has no leader.
         let leader_wait_max = if request.forwarded { Duration::ZERO } else { LEADER_WAIT_MAX };
         loop {
             let (obstacle, wait_max) = match self.try_place(request) {
@@ -368,7 +369,7 @@ impl Call {
         }
     }
 
-    /// The vault's row, if it is the expected owner's.
+    /// Returns the vault's row if it matches the expected owner.
     pub(crate) fn owned_row(&self, owner: Owner) -> Result<VaultRow, Failure> {
         let row = self.local_row(owner.vault)?;
         match expected_epoch(&row, owner) {
@@ -377,7 +378,7 @@ impl Call {
         }
     }
 
-    /// The same for a vault that is to be changed. Apply checks the owner again.
+    /// Returns the row of a vault that is about to be written. Apply checks the owner again.
     pub(crate) fn writable_row(&self, owner: Owner) -> Result<VaultRow, Failure> {
         let row = self.owned_row(owner)?;
         match row.status {
@@ -386,7 +387,7 @@ impl Call {
         }
     }
 
-    /// The vault's row, whoever owns it.
+    /// Returns the vault's row without checking its owner.
     pub(super) fn local_row(&self, vault: VaultRef) -> Result<VaultRow, Failure> {
         match self.context.reader.tip(vault) {
             // The rows may still exist, but must not be returned.
@@ -396,8 +397,8 @@ impl Call {
         }
     }
 
-    /// Proposes a command to a shard that this node leads, and waits until it is applied. Refusals by apply that do not
-    /// answer the command are failures.
+    /// Proposes a command to a shard that this node leads, and waits until it is applied. Rejections that are not
+    /// specific to the command, such as a wrong shard, are returned as errors.
     pub(crate) async fn propose(
         &self,
         owner: Owner,
@@ -405,7 +406,7 @@ impl Call {
         body: &[u8],
     ) -> Result<CommandResult, Failure> {
         let (sender, applied) = oneshot::channel();
-        // A caller that has given up needs no result.
+        // A send error means that the caller stopped waiting.
         self.propose_then(owner, kind, body, move |outcome| drop(sender.send(outcome)))?;
         let outcome = tokio::time::timeout(self.deadline.remaining(), applied).await;
         // Once proposed, the command may still be applied after the deadline.
@@ -413,8 +414,8 @@ impl Call {
         self.result_of(owner, outcome)
     }
 
-    /// The same without waiting. `completed` is called once, on a thread that must not be blocked; what it gets is for
-    /// [`Call::result_of`]. On an error, nothing was proposed.
+    /// Proposes a command without waiting. `completed` is called once, on a thread that must not block; pass its
+    /// argument to [`Call::result_of`]. On error, nothing was proposed.
     pub(crate) fn propose_then(
         &self,
         owner: Owner,
@@ -425,7 +426,7 @@ impl Call {
         self.deadline.check()?;
         let Owner { vault, shard, epoch: owner_epoch } = owner;
         let command = Command { kind: kind as u8, vault, owner_epoch, body }.encode();
-        // The command counts as in flight for its namespace until it is applied or refused.
+        // The command counts as in flight for its namespace until it is applied or rejected.
         let (namespace, limit) = (vault.namespace, "namespace_in_flight_bytes_max");
         let max = NAMESPACE_IN_FLIGHT_BYTES_MAX as u64;
         let share = self.context.admission.propose(namespace, command.len());
@@ -440,7 +441,7 @@ impl Call {
         Ok(())
     }
 
-    /// The result of a proposal. Refusals by apply that do not answer the command are failures.
+    /// Converts the outcome of a proposal. Rejections that are not specific to the command become errors.
     pub(crate) fn result_of(
         &self,
         owner: Owner,
@@ -476,19 +477,19 @@ pub(crate) fn query_failure(error: QueryError) -> Failure {
     }
 }
 
-/// The moment after which nobody waits for the answer any longer.
+/// The instant after which the caller no longer waits for the response.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Deadline(Instant);
 
 impl Deadline {
-    /// Reads the deadline of a request that has just arrived. A deadline that has passed already is refused.
+    /// Reads the deadline of a request that has just arrived. Errors if it has already expired.
     pub(crate) fn of(metadata: &MetadataMap) -> Result<Deadline, Failure> {
         let now = Instant::now();
         let Some(value) = metadata.get(GRPC_TIMEOUT) else {
             return Ok(Deadline(now + Duration::from_millis(DEADLINE_MS_DEFAULT)));
         };
         let parsed = value.to_str().ok().and_then(parse_timeout);
-        let timeout = parsed.ok_or_else(|| Failure::field(GRPC_TIMEOUT, "is not a timeout"))?;
+        let timeout = parsed.ok_or_else(|| Failure::field(GRPC_TIMEOUT, "grpc-timeout is not a valid timeout"))?;
         Deadline::after(now, timeout)
     }
 
@@ -557,22 +558,22 @@ pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
     })
 }
 
-/// How large an answer the client of a request accepts, in bytes.
+/// The maximum response size that a client accepts, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct AnswerLimit(pub(super) usize);
 
 impl AnswerLimit {
-    /// Reads the limit that a request names. Every client accepts the default, so a smaller value is raised to it.
+    /// Reads the limit from the request metadata. Every client accepts the default, so a smaller value is raised to it.
     pub(crate) fn of(metadata: &MetadataMap) -> Result<AnswerLimit, Failure> {
         let Some(value) = metadata.get(ANSWER_BYTES) else {
             return Ok(AnswerLimit(ANSWER_BYTES_DEFAULT));
         };
         let named = value.to_str().ok().and_then(|text| text.parse::<usize>().ok());
-        let named = named.ok_or_else(|| Failure::field(ANSWER_BYTES, "is no number of bytes"))?;
+        let named = named.ok_or_else(|| Failure::field(ANSWER_BYTES, "x-ledger-answer-bytes-max must be a number of bytes"))?;
         Ok(AnswerLimit(named.clamp(ANSWER_BYTES_DEFAULT, ANSWER_BYTES_MAX)))
     }
 
-    /// Bytes after which a page for this client ends: the largest message it accepts, minus a page's overhead.
+    /// Maximum page size for this client: its response size limit minus the page overhead.
     pub(crate) fn page_bytes(self) -> usize {
         (self.0 - PAGE_FRAME_BYTES).min(PAGE_BYTES_MAX)
     }
@@ -601,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn units_are_those_of_grpc() {
+    fn timeout_parses_grpc_units() {
         assert_eq!(parse_timeout("2H"), Some(Duration::from_secs(7200)));
         assert_eq!(parse_timeout("3M"), Some(Duration::from_secs(180)));
         assert_eq!(parse_timeout("4S"), Some(Duration::from_secs(4)));
@@ -614,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn a_passed_deadline_is_refused_and_a_long_one_is_cut() {
+    fn deadline_is_rejected_if_expired_and_capped_if_long() {
         assert!(matches!(Deadline::of(&with_timeout("0m")), Err(Failure::Deadline)));
         assert!(matches!(Deadline::of(&with_timeout("1n")), Err(Failure::Deadline)));
         assert!(matches!(Deadline::of(&with_timeout("soon")), Err(Failure::Field { .. })));
@@ -626,7 +627,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_names_the_time_of_each_request() {
+    fn deadline_of_stream_request_uses_its_timeout() {
         let remaining = |timeout_ms| Deadline::of_stream(timeout_ms).remaining();
         assert!(remaining(0) > Duration::from_millis(DEADLINE_MS_DEFAULT / 2));
         assert!(remaining(0) <= Duration::from_millis(DEADLINE_MS_DEFAULT));
@@ -635,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn handlers_stop_before_the_transport_does() {
+    fn deadline_expires_before_transport_timeout() {
         let now = Instant::now();
         let deadline = Deadline::after(now, Duration::from_millis(100)).expect("ahead");
         assert_eq!(deadline.0 - now, Duration::from_millis(98));
@@ -644,7 +645,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_says_that_it_takes_more_and_never_less() {
+    fn response_limit_can_only_be_raised() {
         let taken = |text: &str| {
             let mut metadata = MetadataMap::new();
             metadata.insert(ANSWER_BYTES, text.parse().expect("plain text"));
@@ -658,7 +659,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_before_it_is_too_large_and_has_something() {
+    fn page_fits_limit_and_has_at_least_one_item() {
         let items = ["a".repeat(95), "b".repeat(90), "c".repeat(90)];
         assert_eq!(fitting_items(&items, 1000), 3);
         assert_eq!(fitting_items(&items, 210), 2);
@@ -667,7 +668,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_waits_for_the_later_of_both_epochs() {
+    fn expected_epoch_is_the_later_of_row_and_owner() {
         let row = |shard, epoch, is_released| {
             let genesis = ledger_shard::genesis_rows(VaultRef::new(1, 1), OwnerEpoch(epoch), {
                 ledger_proof::EntryPosition { shard, term: 1, index: 1, timestamp_ns: 1 }
@@ -690,7 +691,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vault_that_goes_in_the_middle_of_a_read_is_asked_for_elsewhere() {
+    fn vault_removed_during_read_is_rerouted() {
         assert!(query_failure(QueryError::UnknownVault).is_stale_route());
         let below = query_failure(QueryError::HeightUnavailable { floor: 3, tip: 9 });
         assert!(matches!(below, Failure::HeightUnavailable { floor: 3, tip: 9 }));

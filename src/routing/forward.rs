@@ -1,8 +1,7 @@
-//! Requests that this node does not execute: which node does, and the one hop to it.
+//! Forwards a request to another node, in a single hop, and interprets that node's errors.
 //!
-//! Owns which of the client's metadata goes along, and the interpretation of what comes back. Must never report that
-//! nothing happened when that is not certain, nor pass on headers that nodes exchange: a client could pose as a
-//! forwarding node.
+//! A failure is reported as having had no effect only when that is certain. Internal headers sent by a client are
+//! dropped, since the client could otherwise impersonate a forwarding node.
 
 use std::time::Duration;
 
@@ -27,9 +26,9 @@ use crate::error::{ANSWER_BYTES, ERROR_DOMAIN, Failure, reported_leader};
 use crate::transport::channels::NodeChannel;
 use crate::transport::forwarding_proof::FORWARDED_BY;
 
-/// Largest answer of another node in bytes: a page with its framing, keys and tokens.
+/// Maximum size of another node's response, in bytes: a page with its framing, keys and tokens.
 const ANSWER_BYTES_MAX: usize = 4 * PAGE_BYTES_MAX;
-/// Headers that concern one connection or its encoding.
+/// Hop-by-hop headers, which apply to one connection or its encoding.
 const OF_THE_CONNECTION: [&str; 12] = [
     "accept-encoding",
     "connection",
@@ -48,7 +47,7 @@ const OF_THE_CONNECTION: [&str; 12] = [
 const OURS: [&str; 3] = ["grpc-", "ledger-", "proxy-"];
 
 impl Call {
-    /// Forwards a request to another node and returns its answer.
+    /// Forwards a request to another node and returns its response.
     pub(crate) async fn forward<Q, A>(
         &self,
         method: Method<Q, A>,
@@ -68,7 +67,7 @@ impl Call {
         self.answer_of((shard, leader), remaining, answer).await
     }
 
-    /// The same for a method whose answer is a stream. Only opening the stream has a deadline.
+    /// Forwards a request with a streaming response. The deadline only applies to opening the stream.
     pub(crate) async fn forward_stream<Q, A>(
         &self,
         method: Method<Q, A>,
@@ -91,7 +90,7 @@ impl Call {
         self.answer_of((shard, leader), remaining, answer).await
     }
 
-    /// The request to another node, with a proof that this node sends it.
+    /// Builds the request to another node, authenticated with this node's token.
     fn forwarded<T>(
         &self,
         remote: &RemoteNode,
@@ -149,8 +148,8 @@ impl Call {
         }
     }
 
-    /// Routes a request for a vault that is quarantined here: to the leader, or, while this node is the leader, nowhere
-    /// until another one leads.
+    /// Routes a request for a locally quarantined vault to the leader. If this node is the leader, the request fails
+    /// until leadership has moved.
     pub(super) fn besides_quarantine(
         &self,
         request: &RouteRequest,
@@ -204,7 +203,7 @@ impl Call {
         }
     }
 
-    /// The refusal of a request for another leader. It names the node from the routing table only if that is live.
+    /// Builds a not-leader error. It includes the leader from the routing table only if that leader is live.
     fn not_leader(&self, shard: ShardId, routed: Option<Target>) -> Failure {
         let leader = routed.filter(|target| Some(target.node) == self.context.live_leader(shard));
         Failure::NotLeader { shard, leader }
@@ -223,7 +222,7 @@ impl Call {
         }
     }
 
-    /// Converts the shard's refusal into an error for the client. Nothing was changed, unless the outcome is unknown.
+    /// Converts the shard's rejection into a client error. Nothing was changed, unless the outcome is unknown.
     pub(crate) fn refused(&self, shard: ShardId, refusal: Refusal) -> Failure {
         match refusal {
             Refusal::NotLeader(leader) => {
@@ -243,13 +242,13 @@ impl Call {
     }
 }
 
-/// The answers of a forwarded read. A broken connection to the other node ends them with a retryable error, whatever
-/// code the transport gives it.
+/// Relays the responses of a forwarded read. If the connection to the other node breaks, the stream ends with a
+/// retryable error, regardless of the transport's code.
 pub(crate) fn relayed<A>(answers: Streaming<A>) -> impl Stream<Item = Result<A, Status>> {
     answers.map(|answer| {
         answer.map_err(|status| match status.get_details_error_info() {
             Some(_) => status,
-            None => Failure::not_ready("it lost the node that serves the stream").into(),
+            None => Failure::not_ready("lost the connection to the node that serves the stream").into(),
         })
     })
 }
@@ -329,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trace_context_and_unknown_metadata_go_along_and_nothing_of_the_connection() {
+    fn forwarding_keeps_custom_metadata_and_drops_hop_by_hop_headers() {
         let mut metadata = MetadataMap::new();
         let trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         for (name, value) in [
@@ -381,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_without_any_takes_nothing_along() {
+    fn forwarding_adds_only_its_own_headers() {
         let mut metadata = MetadataMap::new();
         metadata.insert("user-agent", AsciiMetadataValue::from_static("somebody/1"));
         let limit = AnswerLimit::of(&metadata).unwrap();

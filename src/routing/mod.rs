@@ -1,7 +1,6 @@
-//! Where a request is executed: here, or on the node that leads the vault's shard.
+//! Request routing: a request is executed locally or forwarded, in one hop, to the leader of the vault's shard.
 //!
-//! Owns a request's deadline, its one hop to another node, and what travels with it. Must never trust a route for
-//! safety.
+//! Routing also tracks the request's deadline and metadata. Routes are only hints, and safety never depends on them.
 
 mod call;
 mod forward;

@@ -1,7 +1,8 @@
-//! What the sender of a request may do, if the cluster is closed, and whether it is another node.
+//! Authorization of requests, and authentication of other nodes.
 //!
-//! Owns the checks that this node makes for its own clients; another node has made them for what it forwards. Must never
-//! say whether something exists that the sender may not see, nor believe without a proof that a node sends a request.
+//! A node authorizes its own clients; a forwarded request was authorized by the forwarding node. Errors never reveal
+//! whether something exists that the sender may not see. A request counts as coming from a node only with a valid
+//! token.
 
 use std::sync::Arc;
 
@@ -22,10 +23,11 @@ use crate::transport::forwarding_proof::MEMBER;
 
 /// Request metadata: the forwarding node has checked what its client may do.
 pub(super) const CHECKED: &str = "ledger-access-checked";
-/// Kinds of metadata that clients need to verify answers.
+/// Kinds of metadata that clients need to verify responses.
 const VERIFIED_KINDS: [&str; 6] = ["cluster", "bundle", "node", "recovery", "shard", "vault"];
 
-/// Who sent a request, and what it needs. It travels with the request, as the vault is in the message.
+/// A request's sender and the permission that it needs. Attached to the request, because the vault is only known once
+/// the message is decoded.
 #[derive(Clone, Debug)]
 pub(crate) struct Permit {
     caller: Arc<Caller>,
@@ -33,13 +35,13 @@ pub(crate) struct Permit {
 }
 
 impl Permit {
-    /// That of whoever may use the node's own socket, also while the node knows nobody.
+    /// Returns a permit for a client of the node's Unix socket. Works even before the access table is known.
     pub(crate) fn of_local(rpc: &Rpc, caller: &Arc<Caller>) -> Option<Permit> {
         let permission = rpc.permission;
         caller.identity().is_local().then(|| Permit { caller: caller.clone(), permission })
     }
 
-    /// Checks what can be checked before the message is read. The vault that it names comes later.
+    /// Performs the checks that are possible before the message is read. The vault is checked later.
     pub(crate) fn of(
         (access, now_s): (&AccessTable, u64),
         rpc: &Rpc,
@@ -56,7 +58,7 @@ impl Permit {
         }
     }
 
-    /// The error for a caller without a member's pass who calls a method between nodes.
+    /// The error for a caller that calls an internal method without a member token.
     pub(crate) fn refusal_of_non_member(caller: &Caller) -> Failure {
         refusal(caller.identity(), Permission::Member, None)
     }
@@ -71,7 +73,7 @@ impl Permit {
         Permit { permission, ..self.clone() }
     }
 
-    /// Errors unless the sender has the permission for what its message names. Grants count as they are now.
+    /// Errors unless the sender has the permission for `scope` according to the current grants.
     pub(crate) fn check(&self, context: &NodeContext, scope: AccessScope) -> Result<(), Failure> {
         if self.caller.identity().is_local() {
             return Ok(());
@@ -127,13 +129,13 @@ pub(super) fn is_namespace_key(key: &str) -> bool {
     key.starts_with(NAMESPACE_NAME_PREFIX) || key.starts_with(NAMESPACE_PREFIX)
 }
 
-/// Errors if another node forwarded a request without a check, because it does not know yet that the cluster is closed.
+/// Errors if another node forwarded a request unchecked, because it does not know yet that authorization is enabled.
 fn check_forwarded(metadata: &MetadataMap) -> Result<(), Failure> {
-    let problem = "the node that took the request does not know that the cluster is closed";
+    let problem = "the forwarding node does not know yet that authorization is enabled";
     metadata.get(CHECKED).map(|_| ()).ok_or_else(|| Failure::not_ready(problem))
 }
 
-/// What is left to check of a request to a closed cluster: nothing, if a node sends it.
+/// Returns the check that remains for a request while authorization is enabled; `None` if a node sent it.
 pub(super) fn permit_of(
     context: &NodeContext,
     metadata: &MetadataMap,
@@ -144,15 +146,15 @@ pub(super) fn permit_of(
         return check_forwarded(metadata).map(|()| None);
     }
     let permit = Permit::in_request(extensions);
-    // This node's own requests come from no connection.
+    // This node's own requests have no connection.
     let is_own = || extensions.get::<Arc<Caller>>().is_none();
     match permit.is_some() || is_member(context, metadata) || is_own() {
         true => Ok(permit),
-        false => Err(Failure::not_ready("the cluster was closed in the meantime")),
+        false => Err(Failure::not_ready("authorization was enabled while the request was in progress")),
     }
 }
 
-/// The node that issued a pass, if the pass is valid.
+/// Returns the node that issued a token, if the token is valid.
 pub(crate) fn forwarder(context: &NodeContext, pass: &AsciiMetadataValue) -> Option<NodeId> {
     let key_of = |node| {
         let node = context.directory.copy.node(node)?;
@@ -161,13 +163,13 @@ pub(crate) fn forwarder(context: &NodeContext, pass: &AsciiMetadataValue) -> Opt
     context.forwarding.check(pass, key_of, context.now_s())
 }
 
-/// True if the request proves that another node of the cluster sends it for itself.
+/// Returns true if the request is authenticated as another member's own request.
 pub(super) fn is_member(context: &NodeContext, metadata: &MetadataMap) -> bool {
     let state = metadata.get(MEMBER).and_then(|pass| member(context, pass, 0));
     state.is_some_and(|state| state != NodeState::Removed)
 }
 
-/// The state of the node that proves that a request comes from it. A pass is good for `late_s` after its end.
+/// Returns the state of the node that issued a member token. The token is accepted up to `late_s` after it expires.
 pub(crate) fn member(
     context: &NodeContext,
     pass: &AsciiMetadataValue,

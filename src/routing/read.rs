@@ -1,7 +1,7 @@
-//! Reads: whether this node's own state is fresh enough to answer, and the handler's part if it is.
+//! The read path: decides whether the local state is fresh enough, and runs the handler if it is.
 //!
-//! Owns the barrier of linearizable reads, and the permits for earlier heights. Must never return rows of another owner
-//! than expected, except to a read that may be stale.
+//! Linearizable reads use the leader lease or a `ReadIndex` round (Ongaro's Raft dissertation, section 6.4). Historical
+//! reads need a permit. Only a read that may be stale is served from the rows of a shard other than the expected owner.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +30,7 @@ pub(crate) enum ReadPlace {
     There(RemoteNode),
 }
 
-/// How fresh the state must be that answers a read.
+/// The freshness that a read requires.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Freshness {
     /// Whether every acknowledged write must be visible.
@@ -45,12 +45,12 @@ impl From<Consistency> for Freshness {
     }
 }
 
-/// What a read is about.
+/// The vault and options of a read.
 pub(crate) struct ReadTarget<A> {
     vault: VaultRef,
-    /// How fresh the state must be that answers.
+    /// The required freshness.
     freshness: Freshness,
-    /// The answer for a vault that its first write would create, if the method has one.
+    /// The response for a missing vault that its first write would create, if the method has one.
     absent: Option<A>,
     /// The height to read, if it is not the newest.
     past: Option<u64>,
@@ -71,7 +71,7 @@ impl<A> ReadTarget<A> {
         ReadTarget { vault, freshness: freshness.into(), absent: Some(absent), past: None }
     }
 
-    /// The same at a height, if one is given.
+    /// Sets the height to read at, if one is given.
     pub(crate) fn at(self, past: Option<u64>) -> ReadTarget<A> {
         ReadTarget { past, ..self }
     }
@@ -155,8 +155,8 @@ impl Call {
         }
     }
 
-    /// The vault's row for a read that may be stale: while the vault moves, also that of its last owner, which has
-    /// a replica here too.
+    /// Returns the vault's row for a read that may be stale. During a vault move, this may be the previous owner's row,
+    /// since that shard also has a local replica.
     pub(crate) fn stale_row(&self, owner: Owner) -> Result<VaultRow, Failure> {
         let row = self.local_row(owner.vault)?;
         match self.context.shards.is_readable(row.owner) {
@@ -190,8 +190,8 @@ impl Call {
         self.owned_row(owner)
     }
 
-    /// Waits until everything acknowledged before now is applied here. Always takes a ReadIndex round, as signatures
-    /// require: they must not depend on clock rates.
+    /// Waits until all previously acknowledged writes are applied locally. Always uses a `ReadIndex` round, because
+    /// signatures must not depend on clock rates.
     pub(crate) async fn barrier(&self, shard: ShardId) -> Result<u64, Failure> {
         #[cfg(feature = "failpoints")]
         fail::fail_point!("sabotage::no_barrier", |_| Ok(0));

@@ -1,8 +1,8 @@
-//! The one path of a request: it is placed, executed here or forwarded once, and tried again if its route was stale.
+//! The common request loop: route, execute locally or forward once, and retry if the route was stale.
 //!
-//! Owns the retries between nodes, the wait for a vault that is moving to another shard, and the headers that name the
-//! leader to the client. A handler is only what it does. Must never repeat what could happen twice: a write that met the
-//! vault's old owner was refused, not applied.
+//! The loop also waits for a vault that is moving to another shard and adds the leader headers, so handlers contain
+//! only their own logic. A request is never retried if it could take effect twice. A write that reached the vault's
+//! previous owner is safe to retry: it was rejected, not applied.
 
 use std::time::Duration;
 
@@ -18,18 +18,18 @@ use tonic::{Request, Response};
 use super::call::{Call, Owner, Place, RemoteNode, RouteAttempts};
 use crate::error::Failure;
 
-/// Routes tried for one request: while leadership moves, one node after the other says that it is not the leader.
+/// Maximum routes tried per request. During a leadership change, several nodes in turn may reject it.
 const ROUTES_MAX: u32 = 8;
-/// Pause before the third route. Doubles with each further one.
+/// Backoff before the third attempt. Doubles with each further one.
 const ROUTE_PAUSE: Duration = Duration::from_millis(10);
-/// No further route is tried after this time: the client can then still ask another node.
+/// No further route is tried after this time, which leaves the client time to try another node.
 const ROUTING_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long a request waits in total for vaults that are moving.
 const MOVING_WAIT_MAX: Duration = Duration::from_secs(2);
-/// First pause before the owner is asked again that the metadata names: it adopts the vault with its next entry. Doubles
-/// each time up to [`ADOPTION_PAUSE_MAX`], as the owner may have no leader.
+/// Initial backoff before retrying the new owner, which adopts the vault with its next entry. Doubles up to
+/// [`ADOPTION_PAUSE_MAX`], because the owner may have no leader.
 const ADOPTION_PAUSE: Duration = Duration::from_millis(2);
-/// The longest pause.
+/// Maximum backoff while waiting for adoption.
 const ADOPTION_PAUSE_MAX: Duration = Duration::from_millis(128);
 /// How long a request waits for this node's copy of the metadata to catch up.
 const DIRECTORY_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -101,8 +101,8 @@ impl Call {
         Ok(())
     }
 
-    /// After a shard refused a request because the vault gets another owner: waits until this node's copy of the
-    /// metadata has the epoch that the shard named. False if it names none, another node waits, or the time is over.
+    /// After a shard rejected a request because the vault is moving, waits until the local metadata reaches the epoch
+    /// in the rejection. Returns false if there is no epoch, if the forwarding node does the waiting, or on timeout.
     async fn await_owner(
         &self,
         failure: &Failure,
@@ -118,7 +118,7 @@ impl Call {
         let mut revisions = self.context.directory.subscribe();
         let known = revisions.wait_for(|_| match self.context.directory.copy.vault(vault) {
             VaultLookup::Known(entity) => entity.owner_epoch >= epoch,
-            // One that is not cached is looked up with the next route.
+            // An uncached vault is looked up by the next routing attempt.
             _ => true,
         });
         let time_max = remaining.min(MOVING_WAIT_MAX - waited);
@@ -147,10 +147,10 @@ impl Call {
         if self.context.directory.wait_revision(revision, time).await {
             return Ok(());
         }
-        Err(Failure::not_ready("the directory here is behind"))
+        Err(Failure::not_ready("the local copy of the metadata is stale"))
     }
 
-    /// Looks up the vault on another node and returns the revision of the answer.
+    /// Looks up the vault on another node and returns the metadata revision of the response.
     async fn look_up(&self, remote: RemoteNode, vault: VaultRef) -> Result<u64, Failure> {
         let mut client = PeerClient::new(remote.channel);
         let (namespace, number) = (vault.namespace.0, vault.vault.0);
@@ -160,19 +160,19 @@ impl Call {
             Ok(response) => response.into_inner(),
             Err(status) => {
                 self.context.leaders.suspect(remote.shard, remote.leader.node);
-                let what = format!("the directory cannot be asked: {}", status.message());
+                let what = format!("failed to look up the vault in the metadata: {}", status.message());
                 return Err(Failure::NotReady { what });
             }
         };
         if let Some(entry) = response.entry.filter(|entry| !entry.deleted) {
             let entity = VaultEntity::decode(&entry.value)
-                .map_err(|_| Failure::Internal("another node's answer about a vault is damaged"))?;
+                .map_err(|_| Failure::Internal("failed to decode the vault metadata returned by another node"))?;
             self.context.directory.copy.correct_vault(response.revision, entity);
         }
         Ok(response.revision)
     }
 
-    /// After a lost answer, a request that can be repeated is worth another attempt, as if its route had been stale.
+    /// Treats a lost response to an idempotent request as a stale route, so that the request is retried.
     pub(super) fn repeatable(&self, failure: Failure, effect: Effect, shard: ShardId) -> Failure {
         match (failure, effect) {
             (Failure::OutcomeUnknown, Effect::Reads | Effect::WritesOnce)
@@ -186,7 +186,7 @@ impl Call {
     }
 }
 
-/// The pause of a request that has waited this often.
+/// Returns the backoff after `waits` earlier waits.
 fn adoption_pause(waits: u32) -> Duration {
     ADOPTION_PAUSE.saturating_mul(2_u32.saturating_pow(waits)).min(ADOPTION_PAUSE_MAX)
 }
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_that_adopts_nothing_is_not_asked_without_end() {
+    fn adoption_backoff_bounds_retries() {
         assert_eq!(adoption_pause(0), ADOPTION_PAUSE);
         let mut waited = Duration::ZERO;
         let attempts = (0..).take_while(|waits| {

@@ -30,7 +30,7 @@ pub const GUARD_LEN: usize = MARK.len() + HASH_LEN;
 
 /// Why a message is invalid. Every variant contains the field's name on the wire.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum ConvertError {
     /// The field must be set.
     #[error("{field} is missing")]

@@ -1,8 +1,8 @@
-//! Compares the compiled descriptors with `facts/ledger-v1-2026-05.json`: what clients published since May 2026 send and
-//! read of the storage part.
+//! Compares the compiled descriptors with `facts/ledger-v1-2026-05.json`, which describes the storage API as used by
+//! clients published since May 2026.
 //!
-//! These clients call a namespace an organization, and some messages have other names. A method is found by its path and
-//! a field by its number, so only these count, and how each field is encoded.
+//! These clients call a namespace an organization, and some messages have other names. Only method paths, field numbers
+//! and field encodings matter on the wire, so only those are compared.
 
 use std::collections::BTreeSet;
 
@@ -12,23 +12,23 @@ use serde_json::Value;
 
 use super::{Package, package, short_name};
 
-/// The content of the facts: a section, its items, and the methods, fields and values in them.
+/// Expected size of each section: its name, its number of items, and the total of their methods, fields or values.
 const FACTS: [(&str, usize, usize); 3] =
     [("services", 6, 30), ("messages", 90, 322), ("enums", 9, 37)];
 
 /// Published fields that we do not have, with the reason. Their `caller` is not listed: requests without that field must
 /// reserve its number, or nodes would reject it as unknown.
 const MISSING: [(&str, &str, &str); 1] =
-    [("NodeInfo", "region", "a cluster has one region, and these clients take none for it")];
+    [("NodeInfo", "region", "a cluster has one region, and these clients accept an empty value")];
 
-/// Published fields that are encoded in another way, with the reason why that does no harm.
+/// Published fields with a different encoding, and the reason why that is harmless.
 const DIFFERENT: [(&str, &str, &str); 1] = [(
     "OrganizationRegistry",
     "region",
-    "a shard's number; left out if its bytes are no text, and no region has such a name",
+    "a shard ID; omitted if it is not valid UTF-8, and never equal to a region name",
 )];
 
-/// Our enums for published ones of another name. The values that are in use must be the same.
+/// Published enums that have another name in our API. The values in use must be the same.
 const ENUMS: [(&str, &str, &[i32]); 1] = [("OrganizationStatus", "NamespaceStatus", &[0, 1, 2, 3])];
 
 /// How a field's value is encoded. Numbers, flags and enum values are the same on the wire.
@@ -57,12 +57,12 @@ fn our_encoding(field: &FieldDescriptorProto) -> Encoding {
     }
 }
 
-/// Checks everything below a published message against ours.
+/// Recursively compares a published message with ours.
 struct Comparison<'a> {
     facts: &'a Value,
     ours: &'a Package,
     compared: BTreeSet<(String, String)>,
-    /// Exceptions that were needed: each must still be one.
+    /// Exceptions that were used. Every listed exception must still be needed.
     excused: BTreeSet<(String, String)>,
 }
 
@@ -140,7 +140,7 @@ impl Comparison<'_> {
 }
 
 #[test]
-fn no_fact_was_taken_away() {
+fn facts_are_not_removed() {
     let facts = facts();
     assert_eq!(facts["package"], "ledger.v1");
     for (name, items, parts) in FACTS {
@@ -151,7 +151,7 @@ fn no_fact_was_taken_away() {
 }
 
 #[test]
-fn every_published_method_takes_and_returns_what_its_clients_know() {
+fn published_methods_are_wire_compatible() {
     let (facts, ours) = (facts(), package());
     let (compared, excused) = (BTreeSet::new(), BTreeSet::new());
     let mut comparison = Comparison { facts: &facts, ours: &ours, compared, excused };
@@ -173,7 +173,7 @@ fn every_published_method_takes_and_returns_what_its_clients_know() {
     }
     for (message, field, reason) in MISSING.iter().chain(&DIFFERENT) {
         let pair = ((*message).to_owned(), (*field).to_owned());
-        assert!(comparison.excused.contains(&pair), "{message}.{field} needs no excuse: {reason}");
+        assert!(comparison.excused.contains(&pair), "{message}.{field} no longer needs its exception: {reason}");
     }
     let messages: BTreeSet<&String> = comparison.compared.iter().map(|(of, _)| of).collect();
     let facts = facts["messages"].as_object().unwrap();

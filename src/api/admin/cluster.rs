@@ -1,7 +1,7 @@
-//! The members of the cluster according to this node's copy of the metadata.
+//! Cluster membership according to the local metadata: `GetClusterInfo`, `GetNodeInfo` and the published discovery
+//! service.
 //!
-//! Owns `GetClusterInfo`, `GetNodeInfo`, `GetPeers` and `GetSystemState`, and the method table of the published
-//! discovery service. Must never depend on another node, so that a node in trouble can still answer.
+//! These handlers never depend on another node, so that a degraded node can still respond.
 
 use ledger_proof::system_entity::{NodeEntity, NodeState, ReplicaRole, ShardEntity};
 use ledger_proto::v1;
@@ -79,7 +79,7 @@ impl Api {
         Ok(call.answer(ShardId::SYSTEM, answer))
     }
 
-    /// Answers in every stage of the node's life.
+    /// Works in every lifecycle stage.
     pub(crate) async fn get_node_info(
         &self,
         request: Request<v1::GetNodeInfoRequest>,
@@ -153,7 +153,7 @@ fn system_leader(context: &NodeContext) -> (u64, Option<NodeId>) {
     context.shards.leader(ShardId::SYSTEM).map_or((0, None), |(_, term, leader)| (term, leader))
 }
 
-/// Whether a node is a voter of `_system`. All other nodes follow it without a vote.
+/// Returns true if the node is a voter of `_system`. All other nodes count as learners.
 fn votes(system: Option<&ShardEntity>, node: NodeId) -> bool {
     let replica = system.and_then(|system| system.replica_on(node));
     replica.is_some_and(|replica| replica.role == ReplicaRole::Voter)
@@ -176,7 +176,7 @@ fn registry(namespace: v1::GetNamespaceResponse) -> v1::NamespaceRegistry {
     v1::NamespaceRegistry {
         namespace_id: namespace.namespace_id,
         name: namespace.name,
-        // Clients published since May 2026 read a text here, and the bytes of higher numbers are none.
+        // Clients published since May 2026 decode this field as a string, and higher IDs are not valid UTF-8.
         shard_id: namespace.shard_id.filter(|shard| shard.id < 128),
         members: namespace.member_nodes,
         status: namespace.status,

@@ -1,7 +1,7 @@
-//! Deleting vaults and namespaces.
+//! `DeleteVault` and `DeleteNamespace`.
 //!
-//! Owns what an answer guarantees: once a vault is reported as deleted, its shard accepts nothing for it any more, so
-//! that not even a node with stale metadata serves it. Must never remove the data itself.
+//! A vault is reported as deleted only once its shard rejects all requests for it, so that even a node with stale
+//! metadata cannot serve it. The data is purged later, in the background.
 
 use std::time::Duration;
 
@@ -19,9 +19,9 @@ use crate::api::service::Api;
 use crate::error::Failure;
 use crate::routing::{Call, Owner};
 
-/// Longest wait for the vault's shard, which usually needs a few milliseconds.
+/// Timeout for the vault's shard to apply the deletion, which usually takes a few milliseconds.
 const SHARD_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Deletion is idempotent and returns the same answer again, so the outcome of an attempt need not be known.
+/// Deletion is idempotent, so an attempt with an unknown outcome can simply be retried.
 const NOT_CONFIRMED: &str = "the deletion is not confirmed";
 
 impl Api {
@@ -32,7 +32,7 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::writable_vault_ref(message.namespace_id, message.vault_id)?;
         if vault.vault == VaultId(0) {
-            let problem = "0 is the namespace's own entities, which are deleted with the namespace";
+            let problem = "vault 0 holds the namespace's own entities and can only be deleted with the namespace";
             return Err(Failure::field("vault_id", problem));
         }
         let command = SystemCommand::DeleteVault(DeleteVault { vault });
@@ -68,7 +68,7 @@ async fn delete_here(call: &Call, owner: Owner, command: &SystemCommand) -> Resu
         SystemResult::NamespaceDeleting { namespace, deleted_at_ns } => {
             (VaultRef::new(namespace.0, 0), deleted_at_ns)
         }
-        _ => return Err(Failure::Internal("a deletion was answered as something else")),
+        _ => return Err(Failure::Internal("unexpected result type for a deletion")),
     };
     wait_for_shard(call, vault).await?;
     Ok(deleted_at_ns)
@@ -78,7 +78,7 @@ async fn delete_here(call: &Call, owner: Owner, command: &SystemCommand) -> Resu
 /// the leader of `_system`, makes sure that it does.
 async fn wait_for_shard(call: &Call, vault: VaultRef) -> Result<(), Failure> {
     let cache = &call.context.directory;
-    // If the request was forwarded, the answer must reach the forwarding node in time.
+    // If the request was forwarded, the response must reach the forwarding node in time.
     let time = (call.deadline.check()? * 3 / 4).min(SHARD_WAIT_MAX);
     let is_ended = || {
         matches!(cache.copy.vault(vault), VaultLookup::Known(entity)
@@ -87,7 +87,7 @@ async fn wait_for_shard(call: &Call, vault: VaultRef) -> Result<(), Failure> {
     match cache.wait_until(time, is_ended).await {
         true => Ok(()),
         false => {
-            Err(Failure::not_ready("the vault's shard has not confirmed its end yet; ask again"))
+            Err(Failure::not_ready("the vault's shard has not confirmed the deletion yet; retry the request"))
         }
     }
 }

@@ -1,7 +1,6 @@
-//! `ForceGc`: removes expired entities immediately, from one vault, from a namespace or from all vaults.
+//! `ForceGc`: removes expired entities immediately, from one vault, one namespace or all vaults.
 //!
-//! Owns which vaults a request scans, how many at a time, and what the answer may claim. Must never remove anything
-//! except through the commands of the regular expiry.
+//! Entities are removed with the same commands as in regular background expiry.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -23,13 +22,13 @@ use crate::background::expiry::{Removal, StopReason};
 use crate::error::Failure;
 use crate::routing::{Call, Owner, Place, query_failure};
 
-/// Vaults that a request for several of them has scanned at a time, on whatever nodes lead them.
+/// Maximum number of vaults that one request scans concurrently, across all nodes.
 const VAULTS_AT_A_TIME: usize = 8;
 /// Vaults listed from the metadata in one step.
 const STEP: usize = 1024;
 
-/// Why nothing is removed for now.
-const CLOCKS_DIFFER: &str = "the clocks of most nodes do not agree with that of the vault's leader";
+/// The error message when clock skew prevents expiry.
+const CLOCKS_DIFFER: &str = "the clock of the vault's leader is skewed relative to a majority of nodes";
 
 /// What a request covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,7 +45,7 @@ struct Tally {
     scanned: u64,
     /// Vaults that were not scanned completely.
     unfinished: u64,
-    /// Why the first of them was not.
+    /// The error for the first unfinished vault.
     why: Option<String>,
 }
 
@@ -78,11 +77,11 @@ impl Api {
 
     /// Removes expired entities from a vault that this node leads. Covers all writes acknowledged before the request.
     async fn remove_here(&self, call: &Call, owner: Owner) -> Result<v1::ForceGcResponse, Failure> {
-        // If the request was forwarded, the answer must reach the forwarding node in time.
+        // If the request was forwarded, the response must reach the forwarding node in time.
         let until = Instant::now() + in_time(call)?;
         let permit = tokio::time::timeout_at(until.into(), self.removals.acquire());
         let _permit = match permit.await {
-            Ok(permit) => permit.map_err(|_| Failure::Internal("the removals are closed"))?,
+            Ok(permit) => permit.map_err(|_| Failure::Internal("the expiry semaphore is closed"))?,
             Err(_) => return Err(Failure::Deadline),
         };
         call.barrier(owner.shard).await?;
@@ -99,7 +98,7 @@ impl Api {
         }
     }
 
-    /// Has every vault scanned by its leader, a few at a time, until shortly before the deadline.
+    /// Scans every vault on its leader, a few at a time, until shortly before the deadline.
     async fn remove_in_vaults(
         &self,
         call: &Call,
@@ -111,7 +110,7 @@ impl Api {
         let own = Arc::new(call.on_own_behalf());
         let asked =
             namespace.map_or(VaultRef::SYSTEM, |id| VaultRef { namespace: id, vault: VaultId(0) });
-        // Includes vaults that were created a moment ago, and refuses a namespace that is unknown or deleted.
+        // Refresh the metadata to include recently created vaults, then reject an unknown or deleted namespace.
         own.refresh(asked).await?;
         if namespace.is_some() {
             known_shard(&call.context, asked)?;
@@ -178,10 +177,10 @@ impl Tally {
     fn answer(self) -> v1::ForceGcResponse {
         let Tally { removed, scanned, unfinished, why } = self;
         let mut message =
-            format!("{removed} expired entities removed, {scanned} vaults looked through");
+            format!("{removed} expired entities removed, {scanned} vaults scanned");
         if let Some(why) = why {
-            write!(message, "; {unfinished} not to the end, ask again: {why}")
-                .expect("text takes text");
+            write!(message, "; {unfinished} incomplete, retry the request: {why}")
+                .expect("writing to a String cannot fail");
         }
         v1::ForceGcResponse {
             success: unfinished == 0,
@@ -202,7 +201,7 @@ async fn forward_whole(
             .forward(method::FORCE_GC, remote, message)
             .await
             .map_err(|failure| failure.or_ask_again("the removal is not confirmed")),
-        Place::Here(_) => Err(Failure::not_ready("the directory here is not complete")),
+        Place::Here(_) => Err(Failure::not_ready("the local copy of the metadata is incomplete")),
     }
 }
 
@@ -216,7 +215,7 @@ fn scope(message: &v1::ForceGcRequest) -> Result<Scope, Failure> {
     }
 }
 
-/// The time within which a request must finish, so that its answer arrives before the deadline.
+/// The time within which a request must finish, so that its response arrives before the deadline.
 fn in_time(call: &Call) -> Result<Duration, Failure> {
     Ok(call.deadline.check()? * 9 / 10)
 }
@@ -244,7 +243,7 @@ fn kept_failure(call: &Call, owner: Owner, reason: StopReason) -> Failure {
         }
         StopReason::Answered(CommandResult::UnknownVault) => Failure::UnknownVault(owner.vault),
         StopReason::Answered(CommandResult::VaultDeleted) => Failure::deleted(owner.vault),
-        StopReason::Answered(_) => Failure::Internal("a removal was answered as something else"),
+        StopReason::Answered(_) => Failure::Internal("unexpected result type for an expiry command"),
     }
 }
 
@@ -260,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_about_a_vault_a_namespace_or_all() {
+    fn scope_is_vault_namespace_or_cluster() {
         let scope = |namespace, vault| scope(&message(namespace, vault));
         assert_eq!(scope(Some(3), Some(7)).unwrap(), Scope::Vault(VaultRef::new(3, 7)));
         assert_eq!(scope(Some(3), Some(0)).unwrap(), Scope::Vault(VaultRef::new(3, 0)));
@@ -273,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_claims_what_was_done() {
+    fn tally_reports_completed_and_unfinished_vaults() {
         let ended = |outcome| Some(Ok((VaultRef::new(3, 7), outcome)));
         let answer = |expired_count, success| v1::ForceGcResponse {
             success,
@@ -299,7 +298,7 @@ mod tests {
             (false, 2, 1)
         );
         assert!(
-            reported.message.contains("2 not to the end") && reported.message.ends_with("half")
+            reported.message.contains("2 incomplete") && reported.message.ends_with("half")
         );
     }
 }

@@ -1,7 +1,7 @@
-//! `RaiseFeatureLevel`: raises the cluster's feature level after an update.
+//! `RaiseFeatureLevel`: raises the cluster's feature level after an upgrade.
 //!
-//! Owns the check that every node supports the new level. Must never propose the command before that: builds without
-//! this method cannot decode it, and their replicas would stop.
+//! The command is proposed only if every node supports the new level. Builds without this method cannot decode the
+//! command, and their replicas would stop.
 
 use std::sync::Arc;
 
@@ -48,13 +48,13 @@ async fn raise_here(call: &Call, owner: Owner) -> Result<v1::RaiseFeatureLevelRe
         }
         Ok(_) => Err(Failure::Internal("RaiseFeatureLevel returned the result of another command")),
         Err(Failure::OutcomeUnknown) => {
-            Err(Failure::not_ready("the feature level is not confirmed; ask again"))
+            Err(Failure::not_ready("the feature level change is not confirmed; retry the request"))
         }
         Err(failure) => Err(failure),
     }
 }
 
-/// Asks every node of the cluster for the highest feature level that it supports; `None` if a node does not answer.
+/// Queries every node for the highest feature level that it supports; `None` for a node that does not respond.
 async fn known_levels(context: &NodeContext) -> Vec<(Arc<NodeEntity>, Option<u8>)> {
     let mut asked = JoinSet::new();
     for node in context.directory.members() {
@@ -75,8 +75,8 @@ async fn known_levels(context: &NodeContext) -> Vec<(Arc<NodeEntity>, Option<u8>
     levels
 }
 
-/// The highest level that a node supports; `None` if the cluster already has it. Errors with the names of the nodes
-/// that do not support it or did not answer.
+/// Returns the highest level that any node supports; `None` if the cluster already has it. Errors with the names of the
+/// nodes that do not support it or did not respond.
 fn next_level(current: u32, known: &[(&str, Option<u8>)]) -> Result<Option<u8>, Failure> {
     let newest = known.iter().filter_map(|(_, level)| *level).max();
     let Some(level) = newest.filter(|level| u32::from(*level) > current) else { return Ok(None) };
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_level_is_one_that_every_node_knows() {
+    fn next_level_requires_support_by_every_node() {
         let next = |known: &[(&str, Option<u8>)]| {
             next_level(2, known).map_err(|failure| failure.to_string())
         };

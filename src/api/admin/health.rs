@@ -1,6 +1,6 @@
-//! Both health services: the standard one and the published one.
+//! The standard gRPC health service and the published `HealthService`.
 //!
-//! Owns the service names and what each means. Must never forward a request to another node.
+//! Both report the local node's view and never forward a request.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -30,11 +30,11 @@ use crate::shards::vault_contact::VaultContact;
 
 /// How often a watched status is polled.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the check of a vault waits for quorum contact. `vault-status` waits a second for the answer.
+/// How long a vault's health check waits for quorum contact. `vault-status` waits one second for the response.
 const CONTACT_WAIT_MAX: Duration = Duration::from_millis(500);
 const NO_QUORUM: &str = "this node cannot confirm with a quorum that it is current";
 const DISK_SPACE_LOW: &str = "disk space is low on this node";
-const DIVERGED: &str = "the vault's history here is not the one that a majority signed";
+const DIVERGED: &str = "the vault's local history differs from the one that a quorum signed";
 
 impl Api {
     /// The standard status of a name; `None` if there is no such name. `readiness` and the ledger's own service mean
@@ -72,8 +72,8 @@ impl Health for Api {
     type WatchStream =
         Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send + 'static>>;
 
-    /// Sends the status at once and then every change. An unknown name is reported as such, as the protocol requires:
-    /// it may become known. Counts as a watch like those of vaults.
+    /// Sends the current status and then every change. An unknown service name is reported as a status, as the protocol
+    /// requires, since it may become known later. Counts against the same limit as vault watches.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
@@ -132,7 +132,7 @@ impl v1::health_service_server::HealthService for Api {
         let warnings = self.slot.peek().map(|context| warnings(context, leaderless));
         let (status, message) = match (failed.as_slice(), warnings.unwrap_or_default()) {
             ([REPLICAS], _) => {
-                let message = "replicas are missing here or far behind".to_owned();
+                let message = "local replicas are missing or lagging".to_owned();
                 (v1::HealthStatus::Degraded, message)
             }
             ([], warnings) if warnings.is_empty() => (v1::HealthStatus::Healthy, "ok".to_owned()),
@@ -144,13 +144,13 @@ impl v1::health_service_server::HealthService for Api {
     }
 }
 
-/// What an operator should look at on a node that is ready.
+/// Conditions that need an operator's attention on a node that is ready.
 fn warnings(context: &NodeContext, leaderless: usize) -> Vec<String> {
     let damaged = context.shards.statuses().iter().filter(|status| status.is_damaged).count();
     let counts = [
         (leaderless as u64, "shards have no known leader"),
         (context.under_replicated_shards() as u64, "shards are under-replicated"),
-        (damaged as u64, "replicas are damaged"),
+        (damaged as u64, "replicas are corrupt"),
         (context.signing.quarantine.count(), "vaults are in quarantine"),
     ];
     let found = counts.iter().filter(|(count, _)| *count > 0);
@@ -213,7 +213,7 @@ fn closed_reason(row: &VaultRow) -> Option<&'static str> {
     }
 }
 
-/// Height and state root of a vault on this node, and why it is closed if it is; nothing if it cannot be read.
+/// The local height and state root of a vault, and the reason if it is closed. Empty if the vault cannot be read.
 fn replica_details(context: &NodeContext, vault: VaultRef) -> Vec<(String, String)> {
     let Ok(row) = context.reader.tip(vault) else { return Vec::new() };
     let mut details = vec![

@@ -1,8 +1,8 @@
-//! `CheckIntegrity` and `RecoverVault`: whether what a replica stores of a vault is right, and its repair.
+//! `CheckIntegrity` and `RecoverVault`: verify and repair a replica's copy of a vault.
 //!
-//! Owns how many checks run at a time, and where. Must never delay the driver, apply or the threads that serve
-//! requests: a check reads one view of the store on a separate thread, until its request's deadline. Nor wait for a
-//! repair, which may take as long as copying a shard: the caller asks again.
+//! A check reads one view of the store on a separate thread until the request's deadline, so it never delays the
+//! driver, apply or request threads. `RecoverVault` does not wait for the repair, which may take as long as copying a
+//! shard; the caller polls instead.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -35,27 +35,27 @@ impl Api {
                 Place::There(remote) => call
                     .forward(method::CHECK_INTEGRITY, remote, message)
                     .await
-                    .map_err(|failure| failure.or_ask_again("the check's answer was lost")),
+                    .map_err(|failure| failure.or_ask_again("the response to the integrity check was lost")),
                 Place::Here(_) => Err(no_state()),
             };
         }
         let Ok(permit) = self.checks.clone().try_acquire_owned() else {
             return Err(Failure::Overloaded);
         };
-        // If the request was forwarded, the answer must reach the forwarding node in time.
+        // If the request was forwarded, the response must reach the forwarding node in time.
         let until = Instant::now() + call.deadline.check()? * 9 / 10;
         let (context, is_full) = (call.context.clone(), message.full_check);
         let checking = tokio::task::spawn_blocking(move || {
             let _held = permit;
             let view = context.reader.view();
-            // Asked again after the view was made, so that it has no rows that a snapshot is replacing.
+            // Check again after creating the view, so that it contains no rows that a snapshot is replacing.
             if !holds(&context, vault)? {
                 return Err(no_state());
             }
             let report = integrity::check(&view, vault, is_full, &|| Instant::now() < until);
             report.map_err(check_failure)
         });
-        let report = checking.await.map_err(|_| Failure::Internal("a check ended early"))??;
+        let report = checking.await.map_err(|_| Failure::Internal("the integrity check task failed"))??;
         let shard = report.row.owner;
         Ok(call.answer(shard, answer_of(&call.context, vault, report)))
     }
@@ -72,7 +72,7 @@ fn holds(context: &Arc<NodeContext>, vault: VaultRef) -> Result<bool, Failure> {
 }
 
 fn no_state() -> Failure {
-    Failure::not_ready("the vault's replica here has no state")
+    Failure::not_ready("the local replica of the vault has no state")
 }
 
 fn check_failure(error: CheckError) -> Failure {
@@ -103,7 +103,7 @@ fn answer_of(context: &NodeContext, vault: VaultRef, report: Report) -> v1::Chec
         issues.push(v1::IntegrityIssue {
             block_height: tip,
             issue_type: "quarantined".to_owned(),
-            description: "a majority of the shard signed another history".to_owned(),
+            description: "a quorum of the shard signed a different history".to_owned(),
         });
     }
     v1::CheckIntegrityResponse {
@@ -115,7 +115,7 @@ fn answer_of(context: &NodeContext, vault: VaultRef, report: Report) -> v1::Chec
 }
 
 impl Api {
-    /// Asks for the repair of the vault's replica here, and says how far it is.
+    /// Requests a repair of the local replica of the vault, and reports its progress.
     pub(crate) async fn recover_vault(
         &self,
         request: Request<v1::RecoverVaultRequest>,
@@ -137,20 +137,20 @@ impl Api {
     }
 }
 
-/// The vault's health on this node, and what people should know about it.
+/// The vault's health on this node, with a human-readable explanation.
 fn state_of(repair: Option<Repair>) -> (v1::VaultHealthProto, &'static str) {
     match repair {
-        None => (v1::VaultHealthProto::Healthy, "the vault is not in quarantine here"),
+        None => (v1::VaultHealthProto::Healthy, "the vault is not in quarantine on this node"),
         Some(Repair::Due(_) | Repair::Requested | Repair::Running) => {
-            (v1::VaultHealthProto::Recovering, "the vault gets the state of another node")
+            (v1::VaultHealthProto::Recovering, "the vault is being rebuilt from another node")
         }
         Some(Repair::StillDiffers) => (
             v1::VaultHealthProto::Diverged,
-            "the state of the shard's leader is not the signed history either: audit the vault",
+            "the state of the shard's leader also differs from the signed history; audit the vault",
         ),
         Some(Repair::SignedOther) => (
             v1::VaultHealthProto::Diverged,
-            "this node signed another history of the vault, so it needs an empty data directory",
+            "this node signed a conflicting history of the vault; restart it with an empty data directory",
         ),
     }
 }

@@ -1,7 +1,6 @@
-//! Who leads a shard: now, and whenever it changes.
+//! `ResolveRegionLeader` and `WatchLeader`: report a shard's current leader and its changes.
 //!
-//! Owns `ResolveRegionLeader` and `WatchLeader`. Must never report a leader of an earlier term than before on the same
-//! stream, nor keep a stream open without quorum contact.
+//! Terms never decrease within a stream, and a stream ends when the node loses contact with the quorum.
 
 use std::pin::pin;
 
@@ -24,7 +23,7 @@ use crate::shards::vault_contact::VaultContact;
 /// Leaders streamed to one client.
 pub(super) type LeaderStream = AnswerStream<v1::LeaderUpdate>;
 
-/// How long a client should use a leader before it asks again. A wrong one costs a forwarded request.
+/// How long a client should cache a leader. A stale one only costs a forwarded request.
 const LEADER_TTL_S: u32 = 30;
 
 /// A shard's leader in a term; unknown during an election.
@@ -56,7 +55,7 @@ impl Leader {
         }
     }
 
-    /// The answer to `ResolveRegionLeader`. Errors: no leader is known.
+    /// Builds the response to `ResolveRegionLeader`. Errors if no leader is known.
     fn resolved(self, call: &Call) -> Result<v1::ResolveRegionLeaderResponse, Failure> {
         let v1::LeaderUpdate { endpoint, raft_term, .. } = self.report(call);
         if endpoint.is_empty() {
@@ -81,7 +80,7 @@ impl Api {
         let resolve = || Leader::of(&call.context, ShardId::SYSTEM).resolved(&call);
         match resolve() {
             Ok(answer) => Ok(call.answer(ShardId::SYSTEM, answer)),
-            // This node has no replica of `_system`, or hears from no leader: only the leader itself can tell.
+            // This node has no replica of `_system` or no contact with its leader, so route the request to the leader.
             Err(_) => {
                 let local = |_| std::future::ready(resolve());
                 call.serve(method::RESOLVE_REGION_LEADER, VaultRef::SYSTEM, message, local).await
@@ -152,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_news_of_the_same_or_a_later_term_is_sent() {
+    fn leader_update_is_sent_only_if_newer() {
         let leader = |term, node: u64| Leader { term, node: (node > 0).then_some(NodeId(node)) };
         for (sent, next, is_sent) in [
             (Leader::default(), leader(0, 0), false),

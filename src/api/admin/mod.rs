@@ -1,6 +1,6 @@
-//! Methods for operators: namespaces, vaults, nodes, and maintenance.
+//! `AdminService`: namespaces, vaults, nodes and maintenance.
 //!
-//! Owns the method table of the administration service. The work is in the files of this directory.
+//! This file has the method table; the handlers are in the submodules.
 
 pub(crate) mod cluster;
 mod deletion;
@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 use crate::api::service::{Api, methods};
 use crate::error::Failure;
 
-/// The answer of a published method that this cluster replaces by other means.
+/// The error for a published method whose function this implementation provides in another way.
 pub(crate) fn not_offered<A>(
     method: &'static str,
     why: &'static str,
@@ -53,7 +53,7 @@ methods! {
         &self,
         _request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<v1::JoinClusterResponse>, Status> {
-        let why = "a node joins by itself: start it with LEDGER_PEERS naming nodes of the cluster";
+        let why = "nodes join automatically; start the node with LEDGER_PEERS set to members of the cluster";
         not_offered("AdminService/JoinCluster", why)
     }
 
@@ -61,7 +61,7 @@ methods! {
         &self,
         _request: Request<v1::LeaveClusterRequest>,
     ) -> Result<Response<v1::LeaveClusterResponse>, Status> {
-        let why = "a node leaves by OperatorService/DecommissionNodes";
+        let why = "use OperatorService/DecommissionNodes to remove a node";
         not_offered("AdminService/LeaveCluster", why)
     }
 
@@ -69,7 +69,7 @@ methods! {
         &self,
         _request: Request<v1::SimulateDivergenceRequest>,
     ) -> Result<Response<v1::SimulateDivergenceResponse>, Status> {
-        let why = "a node that serves cannot be made to contradict its own chain";
+        let why = "divergence cannot be injected into a serving node";
         not_offered("AdminService/SimulateDivergence", why)
     }
 }

@@ -1,6 +1,6 @@
 //! Creates, reads and lists the namespaces in the cluster metadata.
 //!
-//! Owns what is reported about a namespace. Must never list namespace 0, which belongs to `_system`.
+//! Namespace 0 belongs to `_system` and is never listed.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ impl Api {
     ) -> Result<Response<v1::GetNamespaceResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
         let wanted = match message.lookup {
-            None => return Err(Failure::field("lookup", "name a namespace_id or a name")),
+            None => return Err(Failure::field("lookup", "either namespace_id or name must be set")),
             Some(Lookup::NamespaceId(id)) => NamespaceSelector::Id(ids::namespace(Some(id))?),
             Some(Lookup::Name(name)) => NamespaceSelector::Name(ids::namespace_name(name)?),
         };
@@ -116,7 +116,7 @@ pub(crate) fn namespaces_to_list(
     }
 }
 
-/// A namespace as a request names it.
+/// Selects a namespace by ID or by name.
 enum NamespaceSelector {
     Id(NamespaceId),
     Name(String),
@@ -150,7 +150,7 @@ pub(super) async fn make_namespace(
     let SystemResult::NamespaceCreated { namespace, shard, .. } =
         change_directory(call, owner, command).await?
     else {
-        return Err(Failure::Internal("a new namespace was answered as something else"));
+        return Err(Failure::Internal("unexpected result type for creating a namespace"));
     };
     let _ = call.on_own_behalf().place(VaultRef::new(namespace.0, 0), Reach::Leader, 0).await;
     Ok(v1::CreateNamespaceResponse {
@@ -180,7 +180,7 @@ pub(crate) fn wire_namespace(
     }
 }
 
-/// The shard of a namespace's own entities, if it is known here.
+/// The shard of a namespace's own entities, if it is in the local metadata.
 fn own_shard(context: &NodeContext, namespace: NamespaceId) -> Option<ShardId> {
     match context.directory.copy.vault(VaultRef::new(namespace.0, 0)) {
         VaultLookup::Known(entity) => Some(entity.shard),

@@ -1,8 +1,8 @@
-//! Namespaces and vaults in the services where clients published since May 2026 look for them; organizations are what
-//! they call namespaces.
+//! `OrganizationService` and `VaultService`, used by clients published since May 2026. These clients call a namespace
+//! an organization.
 //!
-//! Owns the method tables of these services, and the change of a vault's retention. Everything else becomes an older
-//! request, or a command of `_system`.
+//! Most methods are translated into an `AdminService` request or a `_system` command. Changing a vault's retention is
+//! implemented in this module.
 
 use std::time::Duration;
 
@@ -98,7 +98,7 @@ impl Api {
         let made = call.serve(method::CREATE_ORGANIZATION, VaultRef::SYSTEM, message, local).await;
         match id {
             Some(_) => {
-                made.map_err(|failure| failure.or_ask_again("the organization is not confirmed"))
+                made.map_err(|failure| failure.or_ask_again("the creation of the organization is not confirmed"))
             }
             None => made,
         }
@@ -118,7 +118,7 @@ impl Api {
     }
 }
 
-/// The request with an older message. All else that belongs to it stays: deadline, client, forwarding.
+/// Translates a request into its older message type, keeping its deadline, client and forwarding state.
 fn translated<Q, O>(
     request: Request<Q>,
     older: impl FnOnce(Q) -> Result<O, Failure>,
@@ -127,7 +127,7 @@ fn translated<Q, O>(
     Ok(Request::from_parts(metadata, extensions, older(message)?))
 }
 
-/// Creates a namespace here, or finds the one that an earlier attempt created.
+/// Creates a namespace on the leader, or returns the one that an earlier attempt created.
 async fn create(
     call: &Call,
     owner: Owner,
@@ -137,7 +137,7 @@ async fn create(
     Ok(newest(call, ids::namespace(made.namespace_id)?).await?.into())
 }
 
-/// Renames a namespace here, if there is a command for it, and returns it.
+/// Renames a namespace on the leader if a command is given, and returns the namespace.
 async fn rename(
     call: &Call,
     owner: Owner,
@@ -147,7 +147,7 @@ async fn rename(
     if let Some(command) = command {
         let SystemResult::NamespaceRenamed { .. } = change_directory(call, owner, command).await?
         else {
-            return Err(Failure::Internal("a rename was answered as something else"));
+            return Err(Failure::Internal("unexpected result type for renaming a namespace"));
         };
     }
     Ok(newest(call, namespace).await?.into())
@@ -184,7 +184,7 @@ methods! {
         let is_repeatable = request.get_ref().slug.is_some();
         let made = self.create_vault(request).await;
         Ok(match is_repeatable {
-            true => made.map_err(|failure| failure.or_ask_again("the vault is not confirmed")),
+            true => made.map_err(|failure| failure.or_ask_again("the creation of the vault is not confirmed")),
             false => made,
         }?)
     }
@@ -207,7 +207,7 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::writable_vault_ref(message.namespace_id, message.vault_id)?;
         if vault.vault == VaultId(0) {
-            let problem = "0 is the namespace's own entities, which keep their complete past";
+            let problem = "vault 0 holds the namespace's own entities and always retains its full history";
             return Err(Failure::field("vault_id", problem));
         }
         let policy = message.retention_policy.as_ref();
@@ -230,7 +230,7 @@ async fn set_retention(
         let CommandResult::RetentionSet =
             call.propose(owner, CommandKind::SetRetention, &body).await?
         else {
-            return Err(Failure::Internal("a retention was answered as something else"));
+            return Err(Failure::Internal("unexpected result type for setting the retention"));
         };
     }
     Ok(v1::UpdateVaultResponse {})
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_translated_request_keeps_its_metadata_and_extensions() {
+    fn translated_request_keeps_metadata_and_extensions() {
         let mut request = Request::new(7);
         request.metadata_mut().insert("traceparent", "a".parse().unwrap());
         request.extensions_mut().insert("client");

@@ -1,7 +1,7 @@
 //! `GetStatus`: the state of the node and its shards.
 //!
-//! Owns what is reported: `_system` first, then the other shards in pages. Must never depend on another node, so that a
-//! node in trouble can still answer.
+//! Reports `_system` first, then the other shards in pages. Never depends on another node, so that a degraded node can
+//! still respond.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -27,23 +27,23 @@ use crate::error::Failure;
 use crate::limits::latest::Latest;
 use crate::routing::{AnswerLimit, Deadline, fitting_items};
 
-/// How long a connection to another node may take to count as reachable.
+/// Connect timeout of the reachability probe.
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(250);
-/// Nodes whose reachability is tested, at the same time for all requests that wait for it.
+/// Maximum number of nodes to probe. Concurrent requests share one round of probes.
 const NODES_TRIED_MAX: usize = 64;
 
 /// Other nodes that accept connections.
 pub(crate) type ReachedNodes = Arc<BTreeSet<NodeId>>;
 
 impl Api {
-    /// Answers in every stage of the node's life.
+    /// Works in every lifecycle stage.
     pub(crate) async fn get_status(
         &self,
         request: Request<v1::GetStatusRequest>,
     ) -> Result<Response<v1::GetStatusResponse>, Failure> {
         let (metadata, _, message) = request.into_parts();
         Deadline::of(&metadata)?;
-        // Half of it for the shards, as the answer lists all nodes too.
+        // Shards get half of the page, because the response also lists all nodes.
         let page_bytes = AnswerLimit::of(&metadata)?.page_bytes() / 2;
         let items_max = reads::page_items("page_size", message.page_size.unwrap_or(0))?;
         let node = Some(self.node_summary());
@@ -168,7 +168,7 @@ fn placements(context: &NodeContext) -> Vec<v1::ShardPlacement> {
     placed.collect()
 }
 
-/// The number of vaults in quarantine here, by shard.
+/// The number of locally quarantined vaults, by shard.
 fn diverged_vaults(context: &NodeContext) -> BTreeMap<ShardId, u64> {
     let mut counts = BTreeMap::new();
     for (vault, _) in context.signing.quarantine.vaults() {
@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_reported_with_its_lag() {
+    fn member_status_includes_lag() {
         let replica = Replica { replica_id: ReplicaId(1001), node: NodeId(4) };
         let member = MemberProgress { replica, matched: 90, is_active: true, snapshot_index: 80 };
         let reported = wire_member(&member, 100);
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_members_shows_both_sets() {
+    fn joint_configuration_reports_both_voter_sets() {
         let (voters, voters_outgoing) = (vec![2, 3, 1001], vec![1, 2, 3]);
         let (learners, learners_next) = (vec![1002], vec![1]);
         let conf = ConfState { voters, learners, voters_outgoing, learners_next, epoch: 0 };
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn an_age_is_whole_seconds_and_never_negative() {
+    fn age_is_whole_seconds_and_never_negative() {
         assert_eq!(age_seconds(10_999_999_999, 1_000_000_000), 9);
         assert_eq!(age_seconds(10, 0), 0);
         assert_eq!(age_seconds(10, 20), 0);

@@ -1,7 +1,7 @@
-//! `RestoreVault` and `RestoreBlocks`: vaults of a snapshot, under their ids and with their blocks.
+//! `RestoreVault` and `RestoreBlocks`: restore the vaults of a snapshot with their original IDs and blocks.
 //!
-//! Owns the checks before such a block enters a log. Must never restore over a vault that is in use: the state machine
-//! refuses whatever is not the next block of the vault's own chain.
+//! Blocks are validated before they are proposed. A restore cannot overwrite a vault that is in use: the state machine
+//! rejects anything but the next block of the vault's own chain.
 
 use ledger_proof::system_entity::RetentionMode;
 use ledger_proto::convert::ids;
@@ -40,7 +40,7 @@ impl Api {
         });
         let local = |owner| place_here(&call, owner, &command);
         let restored = call.serve(method::RESTORE_VAULT, VaultRef::SYSTEM, message, local).await;
-        restored.map_err(|failure| failure.or_ask_again("the vault's place is not confirmed"))
+        restored.map_err(|failure| failure.or_ask_again("the creation of the vault is not confirmed"))
     }
 
     pub(crate) async fn restore_blocks(
@@ -56,11 +56,11 @@ impl Api {
         let end = message.end.as_ref().map(end).transpose()?;
         let local = |owner| restore_here(&call, owner, &blocks, end.as_deref());
         let restored = call.serve(method::RESTORE_BLOCKS, vault, message, local).await;
-        restored.map_err(|failure| failure.or_ask_again("the blocks are not confirmed"))
+        restored.map_err(|failure| failure.or_ask_again("the restore of the blocks is not confirmed"))
     }
 }
 
-/// Gives the vault its place in the metadata, whose shard this node leads.
+/// Registers the vault in the metadata. Runs on the leader of `_system`.
 async fn place_here(
     call: &Call,
     owner: Owner,
@@ -70,7 +70,7 @@ async fn place_here(
         SystemResult::VaultToRestore { log_epoch, created, .. } => {
             Ok(v1::RestoreVaultResponse { log_epoch, created })
         }
-        _ => Err(Failure::Internal("a vault to restore was answered as something else")),
+        _ => Err(Failure::Internal("unexpected result type for restoring a vault")),
     }
 }
 
@@ -94,10 +94,10 @@ async fn restore_here(
     blocks: &[u8],
     end: Option<&[u8]>,
 ) -> Result<v1::RestoreBlocksResponse, Failure> {
-    // An epoch of 0 is that of a vault that no snapshot had.
+    // Log epoch 0 means that the vault does not come from a snapshot.
     let entity = match call.context.directory.copy.vault(owner.vault) {
         VaultLookup::Known(entity) if entity.log_epoch > 0 => entity,
-        _ => return Err(Failure::field("vault_id", "is not that of a vault to restore")),
+        _ => return Err(Failure::field("vault_id", "vault_id does not refer to a vault that is being restored")),
     };
     let body = RestoreBlocks::with_encoded(entity.log_epoch, entity.retention_blocks, blocks);
     let mut progress = restored(call.propose(owner, CommandKind::RestoreBlocks, &body).await?)?;
@@ -113,6 +113,6 @@ fn restored(result: CommandResult) -> Result<RestoreProgress, Failure> {
         CommandResult::Restored(restored) => {
             restored.map_err(|refusal| Failure::field("blocks", refusal.to_string()))
         }
-        _ => Err(Failure::Internal("restored blocks were answered as something else")),
+        _ => Err(Failure::Internal("unexpected result type for restoring blocks")),
     }
 }

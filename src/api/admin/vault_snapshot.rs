@@ -1,8 +1,7 @@
 //! `CreateSnapshot`: writes the current contents of a vault to a file on a node that has a replica.
 //!
-//! Owns on which node, how fresh, and how many at a time. Must never delay the driver, apply or the threads that serve
-//! requests: a snapshot is written from one view of the store on a separate thread, until its request's deadline or
-//! until its client disconnects.
+//! The snapshot is written from one view of the store on a separate thread, so it never delays the driver, apply or
+//! request threads. Writing stops at the request's deadline or when the client disconnects.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -37,20 +36,20 @@ impl Api {
                 return call
                     .forward(method::CREATE_SNAPSHOT, remote, message)
                     .await
-                    .map_err(|failure| failure.or_ask_again("the snapshot's answer was lost"));
+                    .map_err(|failure| failure.or_ask_again("the response to the snapshot request was lost"));
             }
         };
         call.owned_row(owner)?;
         let Ok(permit) = self.snapshots.clone().try_acquire_owned() else {
             return Err(Failure::Overloaded);
         };
-        // If the request was forwarded, the answer must reach the forwarding node in time.
+        // If the request was forwarded, the response must reach the forwarding node in time.
         let until = Instant::now() + call.deadline.check()? * 9 / 10;
         let caught_up = tokio::time::timeout_at(until.into(), catch_up(&call, owner));
         caught_up
             .await
-            .map_err(|_| Failure::not_ready("the replica here is behind its leader"))??;
-        // Dropped with this request: nobody wants the snapshot then.
+            .map_err(|_| Failure::not_ready("the local replica is behind its leader"))??;
+        // Dropped with the request, which cancels the snapshot.
         let client = Arc::new(());
         let (context, waiting) = (call.context.clone(), Arc::downgrade(&client));
         let writing = tokio::task::spawn_blocking(move || {
@@ -59,12 +58,12 @@ impl Api {
                 waiting.strong_count() > 0
                     && Instant::now() < until
                     && !context.draining.load(Ordering::Relaxed)
-                    // A replica that was behind may be getting other rows right now.
+                    // A lagging replica may be installing a Raft snapshot right now.
                     && context.shards.is_readable(owner.shard)
             };
             write_blocking(&context, vault, &go_on)
         });
-        let written = writing.await.map_err(|_| Failure::Internal("a snapshot ended early"))?;
+        let written = writing.await.map_err(|_| Failure::Internal("the snapshot task failed"))?;
         let failed = |error| snapshot_failure(&call.context, vault, until, error);
         let snapshot = written.map_err(failed)?;
         Ok(call.answer(owner.shard, answer_of(&call.context, snapshot)))
@@ -120,7 +119,7 @@ fn snapshot_failure(
             Failure::Draining
         }
         VaultSnapshotError::Stopped if Instant::now() < until => {
-            Failure::not_ready("the replica here is being renewed")
+            Failure::not_ready("the local replica is being rebuilt")
         }
         VaultSnapshotError::Stopped => Failure::Deadline,
         VaultSnapshotError::DiskSpace { free, min } => Failure::DiskSpace { free, min },

@@ -1,7 +1,7 @@
 //! Creates, reads and lists the vaults in the cluster metadata, and creates vaults on their first write.
 //!
-//! Owns what is reported about a vault apart from its contents. Must never create a vault except by a `_system`
-//! command, nor look at all vaults for one page: the metadata keeps deleted vaults, and anybody may ask.
+//! Vaults are only created by `_system` commands. A page scans a bounded number of vaults, because the metadata retains
+//! deleted vaults and any client may list them.
 
 use ledger_proof::BlockHeader;
 use ledger_proof::system_entity::{
@@ -31,7 +31,7 @@ use crate::context::NodeContext;
 use crate::error::Failure;
 use crate::routing::{Call, Owner, Place, ReadTarget, fitting_items, query_failure};
 
-/// Largest answer of a list without pages.
+/// Maximum response size of an unpaginated list.
 pub(crate) const WHOLE_ANSWER_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Entities read in one step of a list.
 const STEP: usize = 1024;
@@ -69,7 +69,7 @@ pub(crate) fn proposer_name(context: &NodeContext, header: &BlockHeader) -> Stri
     }
 }
 
-/// A node's configured name; empty if it is not known here.
+/// A node's configured name; empty if it is not in the local metadata.
 pub(crate) fn node_name(context: &NodeContext, node: NodeId) -> String {
     if node == context.identity.node {
         return context.identity.name.clone();
@@ -84,7 +84,7 @@ pub(crate) fn members(context: &NodeContext, shard: ShardId) -> Vec<v1::NodeId> 
     replicas.map(|replica| v1::NodeId { id: node_name(context, replica.node) }).collect()
 }
 
-/// Creates a vault whose ID the caller chose. Harmless if it exists already.
+/// Creates a vault with a caller-chosen ID. Idempotent.
 pub(crate) async fn make_chosen(call: &Call, vault: VaultRef) -> Result<(), Failure> {
     // This is this node's own request, even if the write was forwarded.
     let call = call.on_own_behalf();
@@ -106,13 +106,13 @@ pub(crate) async fn make_chosen(call: &Call, vault: VaultRef) -> Result<(), Fail
         }
     };
     match made {
-        // Creating it again does no harm, so the outcome of the attempt need not be known.
-        Err(Failure::OutcomeUnknown) => Err(Failure::not_ready("the vault could not be made yet")),
+        // Creation is idempotent, so an unknown outcome is retryable.
+        Err(Failure::OutcomeUnknown) => Err(Failure::not_ready("the creation of the vault is not confirmed")),
         made => made,
     }
 }
 
-/// Executes a change of the metadata here, or fails with the leader to which to forward it.
+/// Proposes a metadata change locally. If this node is not the leader, the error names the leader.
 pub(crate) async fn change_directory(
     call: &Call,
     owner: Owner,
@@ -122,7 +122,7 @@ pub(crate) async fn change_directory(
     match call.propose(owner, CommandKind::System, &body).await? {
         CommandResult::System(SystemResult::Refused(refusal)) => Err(refused(refusal)),
         CommandResult::System(result) => Ok(result),
-        _ => Err(Failure::Internal("a directory command was answered as something else")),
+        _ => Err(Failure::Internal("unexpected result type for a metadata command")),
     }
 }
 
@@ -147,7 +147,7 @@ fn refused(refusal: SystemRefusal) -> Failure {
         }
         SystemRefusal::LogEpochTooHigh { .. } => Failure::field("log_epoch", refusal.to_string()),
         SystemRefusal::TooManyChanges { .. } => Failure::field("request", refusal.to_string()),
-        SystemRefusal::IdsExhausted => Failure::Internal("no id is left"),
+        SystemRefusal::IdsExhausted => Failure::Internal("all IDs are exhausted"),
         _ => Failure::not_ready(refusal.to_string()),
     }
 }
@@ -162,7 +162,7 @@ impl Api {
         let retention = retention(message.retention_policy.as_ref())?;
         let vault = chosen_vault(message.vault_id, message.slug)?;
         if !message.initial_nodes.is_empty() {
-            let problem = "must be empty: a vault is on the nodes of its shard";
+            let problem = "initial_nodes must be empty: a vault is placed on the nodes of its shard";
             return Err(Failure::field("initial_nodes", problem));
         }
         let replication_factor = message.replication_factor;
@@ -215,7 +215,7 @@ impl Api {
                 Some(VaultRef::from_prefix(&cursor.after).ok_or(Failure::PageToken)?)
             }
         };
-        // Only pages can go on later.
+        // Only a paginated list can resume, so only its scan is bounded.
         let rows_max = if is_paged { PAGE_ROWS_MAX } else { usize::MAX };
         let listed = blocking(usize::MAX, || {
             let (directory, filter) =
@@ -251,8 +251,8 @@ impl Api {
     }
 }
 
-/// Creates a vault here. It exists once it is in the metadata; its first block follows at once. An answer that cannot
-/// wait for that block is sent without it.
+/// Creates a vault on the leader. The vault exists once it is in the metadata, and its genesis block follows
+/// immediately. If there is no time to wait for that block, the response omits it.
 async fn make_vault(
     call: &Call,
     owner: Owner,
@@ -262,7 +262,7 @@ async fn make_vault(
     check_replication_factor(&call.context, replication_factor)?;
     let SystemResult::VaultPlaced { vault, .. } = change_directory(call, owner, command).await?
     else {
-        return Err(Failure::Internal("a new vault was answered as something else"));
+        return Err(Failure::Internal("unexpected result type for creating a vault"));
     };
     // This node requests the block itself, even if the original request was forwarded.
     let genesis = genesis(&call.on_own_behalf(), vault).await.ok().flatten();
@@ -276,7 +276,7 @@ async fn list_elsewhere(
 ) -> Result<Response<v1::ListVaultsResponse>, Failure> {
     match call.place(VaultRef::SYSTEM, Reach::Leader, 0).await? {
         Place::There(remote) => call.forward(method::LIST_VAULTS, remote, message).await,
-        Place::Here(_) => Err(Failure::not_ready("the directory here is not complete")),
+        Place::Here(_) => Err(Failure::not_ready("the local copy of the metadata is incomplete")),
     }
 }
 
@@ -296,7 +296,7 @@ fn wire_vaults(
     Ok(reported)
 }
 
-/// What is reported about a vault. Without a local row, its height, root and retention are left out.
+/// Describes a vault. Without a local row, its height, root and retention are omitted.
 fn wire_vault(
     context: &NodeContext,
     vault: VaultRef,
@@ -344,24 +344,24 @@ pub(super) fn retention(policy: Option<&v1::BlockRetentionPolicy>) -> Result<Ret
                 0 => Ok(Retention::KEEP_ALL),
                 _ => Err(Failure::field(
                     "retention_policy.retention_blocks",
-                    "must be 0 unless the mode is COMPACTED",
+                    "retention_blocks must be 0 unless the mode is COMPACTED",
                 )),
             }
         }
         Ok(v1::BlockRetentionMode::Compacted) if policy.retention_blocks == 0 => {
             Err(Failure::field(
                 "retention_policy.retention_blocks",
-                "must be at least 1 with COMPACTED",
+                "retention_blocks must be at least 1 with COMPACTED",
             ))
         }
         Ok(v1::BlockRetentionMode::Compacted) => {
             Ok(Retention { mode: RetentionMode::KeepBlocks, blocks: policy.retention_blocks })
         }
-        Err(_) => Err(Failure::field("retention_policy.mode", "is no known mode")),
+        Err(_) => Err(Failure::field("retention_policy.mode", "unknown retention mode")),
     }
 }
 
-/// Errors: the vault exists and was created with another retention, which creating it again would not change.
+/// Errors if the vault exists and was created with a different retention, which creating it again would not change.
 fn check_existing_retention(
     context: &NodeContext,
     vault: VaultRef,
@@ -371,7 +371,7 @@ fn check_existing_retention(
         VaultLookup::Known(entity)
             if !is_deleted(&entity) && entity.retention_blocks != wanted.blocks =>
         {
-            let problem = "differs from that of the existing vault; UpdateVault changes it";
+            let problem = "retention_policy differs from that of the existing vault; use UpdateVault to change it";
             Err(Failure::field("retention_policy", problem))
         }
         _ => Ok(()),
@@ -393,24 +393,24 @@ fn check_replication_factor(context: &NodeContext, wanted: u32) -> Result<(), Fa
         return Ok(());
     }
     let setting = setting.map_or_else(String::new, |setting| format!(" or {setting}"));
-    let problem = format!("must be 0{setting}: a vault has the replicas of its shard");
+    let problem = format!("replication_factor must be 0{setting}: replication is configured per shard");
     Err(Failure::field("replication_factor", problem))
 }
 
-/// The ID that a request chose for a new vault, if it did, in the field of older or newer clients.
+/// Returns the caller-chosen ID of a new vault, if any. Older clients set `vault_id`, newer ones `slug`.
 fn chosen_vault(
     vault_id: Option<v1::VaultId>,
     slug: Option<v1::VaultId>,
 ) -> Result<Option<VaultId>, Failure> {
     let (field, wire) = match (vault_id, slug) {
-        (Some(_), Some(_)) => return Err(Failure::field("slug", "is set as well as vault_id")),
+        (Some(_), Some(_)) => return Err(Failure::field("slug", "slug and vault_id are both set; set only one of them")),
         (None, Some(_)) => ("slug", slug),
         (_, None) => ("vault_id", vault_id),
     };
     match wire {
         None => Ok(None),
         Some(_) => match ids::vault(wire)? {
-            VaultId(0) => Err(Failure::field(field, "0 is the namespace's own entities")),
+            VaultId(0) => Err(Failure::field(field, "vault 0 is reserved for the namespace's own entities")),
             vault => Ok(Some(vault)),
         },
     }
@@ -421,7 +421,7 @@ pub(crate) fn writable_namespace(wire: Option<v1::NamespaceId>) -> Result<Namesp
     Ok(ids::writable_vault_ref(wire, None)?.namespace)
 }
 
-/// The first block's header, once there is one; `None` if another node's answer lacks it.
+/// Waits for the genesis block and returns its header; `None` if another node's response lacks it.
 async fn genesis(call: &Call, vault: VaultRef) -> Result<Option<v1::BlockHeader>, Failure> {
     match call.place(vault, Reach::Leader, 0).await? {
         Place::Here(_) => {
@@ -446,7 +446,7 @@ async fn genesis(call: &Call, vault: VaultRef) -> Result<Option<v1::BlockHeader>
 struct VaultFilter {
     /// Only those of this namespace.
     namespace: Option<NamespaceId>,
-    /// Deleted ones too.
+    /// Include deleted vaults.
     with_deleted: bool,
 }
 
@@ -469,8 +469,8 @@ struct VaultPage {
     next: Option<VaultRef>,
 }
 
-/// The vaults above `after` that the filter shows: up to `items_max`, and those among the next `rows_max`. `None` if
-/// the directory here has only some of the vaults.
+/// Returns up to `items_max` matching vaults after `after`, scanning at most `rows_max`. Returns `None` if the local
+/// metadata has only some of the vaults.
 fn vault_page(
     directory: &Directory,
     filter: VaultFilter,
@@ -508,7 +508,7 @@ mod tests {
     use crate::cluster::test_entities::vault_entity;
 
     #[test]
-    fn retention_is_read_or_refused() {
+    fn retention_is_parsed_or_rejected() {
         let policy = |mode: i32, retention_blocks| {
             retention(Some(&v1::BlockRetentionPolicy { mode, retention_blocks }))
         };
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chosen_id_is_at_least_1() {
+    fn chosen_vault_id_is_at_least_1() {
         let chosen = |id| chosen_vault(Some(v1::VaultId { id }), None);
         assert_eq!(chosen_vault(None, None).unwrap(), None);
         let id = Some(v1::VaultId { id: 7 });
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_of_the_directory_keep_their_kind() {
+    fn metadata_rejections_map_to_matching_failures() {
         let namespace = NamespaceId(4);
         let taken = refused(SystemRefusal::NamespaceNameTaken { namespace });
         assert!(matches!(taken, Failure::NameTaken(_)));
@@ -582,7 +582,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_looks_at_so_many_vaults_and_no_more() {
+    fn vault_page_scans_bounded_number_of_rows() {
         use VaultState::{Active, Deleted};
         let directory = directory(&[Deleted, Deleted, Deleted, Active, Active, Active, Deleted]);
         assert_eq!(pages(&directory, (9, 100)), [[4, 5, 6]]);

@@ -1,7 +1,6 @@
-//! Vaults that are to go to a shard on other nodes.
+//! Starts, reports and stops the relocation of vaults to a shard on other nodes.
 //!
-//! Owns how such a move is begun, followed and stopped, and the words for its steps. Must never wait for its end: copies
-//! take as long as they take.
+//! A request never waits for a relocation to finish, because copying can take arbitrarily long.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,10 +17,10 @@ use crate::cluster::relocations::{self, RelocationStage};
 use crate::error::Failure;
 use crate::routing::Call;
 
-/// The shards of a relocation: the one with the vaults, the one that is made for it, and the target.
+/// The shards of a relocation: source, temporary transit shard and target.
 type Route = (ShardId, Option<ShardId>, ShardId);
 
-/// True if the shards are on different nodes. What is wrong with an unknown shard is said elsewhere.
+/// Returns true if the shards are on different nodes. An unknown shard is reported elsewhere.
 pub(super) fn is_needed(call: &Call, source: ShardId, target: ShardId) -> bool {
     let nodes = |shard| nodes_of(call, shard);
     nodes(source).zip(nodes(target)).is_some_and(|(here, there)| here != there)
@@ -32,7 +31,7 @@ fn nodes_of(call: &Call, shard: ShardId) -> Option<BTreeSet<NodeId>> {
     Some(entity.replicas.iter().map(|replica| replica.node).collect())
 }
 
-/// Begins to move vaults to a shard on other nodes, or says what that would take.
+/// Starts moving vaults to a shard on other nodes. A dry run only returns the steps.
 pub(super) async fn begin(
     call: &Call,
     wanted: &Wanted,
@@ -50,7 +49,7 @@ pub(super) async fn begin(
     if !wanted.dry_run {
         transit = match change(call, &SystemCommand::BeginRelocation(begin)).await? {
             Ok(SystemResult::RelocationBegun { transit }) => Some(transit),
-            Ok(_) => return Err(Failure::Internal("a command had another's result")),
+            Ok(_) => return Err(Failure::Internal("unexpected result type for starting a relocation")),
             Err(obstacle) => return Ok(answer(source, first_epoch, Duration::ZERO, obstacle)),
         };
     }
@@ -58,8 +57,8 @@ pub(super) async fn begin(
     Ok(v1::MoveVaultsResponse { steps, ..answer(source, first_epoch, pause, String::new()) })
 }
 
-/// Answers a request about vaults that are on their way to other nodes: how far they are, or that they stop where they
-/// are, if that is wanted. `None` for every other request.
+/// Handles a request for vaults whose relocation is in progress: reports the progress, or stops the relocation if the
+/// request names their current shard. Returns `None` for any other request.
 pub(super) async fn follow(
     call: &Call,
     wanted: &Wanted,
@@ -93,7 +92,7 @@ pub(super) async fn follow(
     Ok(Some(v1::MoveVaultsResponse { steps, ..answer }))
 }
 
-/// What keeps the planner from moving the replicas of the transit shard; empty if nothing does.
+/// Describes what blocks the planner from moving the transit shard's replicas; empty if nothing does.
 async fn placement_obstacle(call: &Call, relocation: &RelocationEntity) -> String {
     let Some(snapshot) = call.context.planner.snapshot().await else { return String::new() };
     let shards = [relocation.transit, relocation.target].map(Some);
@@ -101,7 +100,7 @@ async fn placement_obstacle(call: &Call, relocation: &RelocationEntity) -> Strin
     obstacle.map(ToString::to_string).unwrap_or_default()
 }
 
-/// The steps that are left, for people, with the size of the vaults if it is known.
+/// Describes the remaining steps, including the size of the vaults if it is known.
 fn steps(
     call: &Call,
     (source, transit, target): Route,

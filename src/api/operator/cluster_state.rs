@@ -1,6 +1,7 @@
-//! Nodes, shards and planned changes on the wire, from what the leader of `_system` knows.
+//! Converts the `_system` leader's view of nodes, shards and planned changes to wire messages, and runs the dry run
+//! that precedes every change.
 //!
-//! Owns the conversion, and the dry run in front of every change. Must never ask another node, nor estimate by itself.
+//! No other node is contacted, and all estimates come from the planner.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,13 +18,13 @@ use crate::context::NodeContext;
 use crate::error::Failure;
 use crate::routing::Call;
 
-/// A node's name; its number if it is unknown.
+/// A node's name, or its ID if the node is unknown.
 pub(super) fn name_of(nodes: &[Arc<NodeEntity>], node: NodeId) -> String {
     let known = nodes.binary_search_by_key(&node, |one| one.id);
     known.map_or_else(|_| node.to_string(), |place| nodes[place].name.clone())
 }
 
-/// How many shards each node leads, and their writes a second.
+/// Per node: the number of shards that it leads, and their writes per second.
 pub(super) type LedShards = BTreeMap<NodeId, (u32, u64)>;
 
 pub(super) fn wire_node(
@@ -92,7 +93,7 @@ pub(super) fn wire_shard(
     }
 }
 
-/// How far the replicas are that nodes get right now.
+/// The progress of the shard's running replica copies.
 fn copies(snapshot: &ClusterSnapshot, shard: &ShardEntity) -> Vec<v1::ReplicaCopy> {
     let added = shard.replicas.iter().filter(|replica| replica.role == ReplicaRole::Learner);
     let copies = added.filter_map(|replica| {
@@ -115,21 +116,21 @@ fn wire_vault(vault: VaultRef) -> v1::VaultName {
 /// The cluster as this node, which leads `_system`, sees it.
 pub(super) async fn snapshot(call: &Call) -> Result<Arc<ClusterSnapshot>, Failure> {
     let snapshot = call.context.planner.snapshot().await;
-    let behind = || Failure::not_ready("this node has just begun to lead the directory");
+    let behind = || Failure::not_ready("this node has only just become the leader of _system");
     Ok(Arc::new(snapshot.ok_or_else(behind)?))
 }
 
-/// Errors if not all nodes have reported yet: those would count as lost.
+/// Errors until all nodes have reported, because the others would be treated as lost.
 fn check_settled(snapshot: &ClusterSnapshot) -> Result<(), Failure> {
     match snapshot.is_settled() {
         true => Ok(()),
         false => {
-            Err(Failure::not_ready("not all nodes have reported to the directory's leader yet"))
+            Err(Failure::not_ready("not all nodes have reported to the leader of _system yet"))
         }
     }
 }
 
-/// Errors if a node of `target` could not take vaults of `source`, which have so many bytes.
+/// Errors if a node of `target` cannot take `bytes` of vaults from `source`.
 pub(in crate::api) async fn check_hosts(
     call: &Call,
     source: ShardId,
@@ -143,14 +144,14 @@ pub(in crate::api) async fn check_hosts(
     Ok(checking.await.expect("the planner does not panic")?)
 }
 
-/// Runs the planner to its end. Errors: what is in the way of the request.
+/// Runs the planner to completion. Errors if something blocks the request.
 pub(super) async fn plan(
     snapshot: &Arc<ClusterSnapshot>,
     request: PlanRequest,
 ) -> Result<v1::MovePlan, Failure> {
     check_settled(snapshot)?;
     let planned = snapshot.clone();
-    // Seconds in a large cluster.
+    // Planning takes seconds in a large cluster.
     let planning = tokio::task::spawn_blocking(move || dry_run(&planned.view(), &request));
     let run = planning.await.expect("the planner does not panic")?;
     Ok(wire_plan(snapshot, &run))

@@ -1,8 +1,7 @@
-//! Methods with which operators change where replicas are: nodes, shards and the number of replicas.
+//! `OperatorService`: changes the nodes, shards and replication factor of a cluster.
 //!
-//! Owns the method table of the operator service, and the check of what is asked for. Must never take the first node
-//! away if the last one cannot go: all are checked together, before the directory is changed. Nor wait for copies: the
-//! planner makes the changes later.
+//! All nodes of a request are validated together before the metadata is changed, so a request is never applied in part.
+//! Handlers do not wait for data to be copied: the planner makes the changes later.
 
 pub(super) mod cluster_state;
 mod recovery;
@@ -27,7 +26,7 @@ use crate::error::Failure;
 use crate::routing::{Call, Owner};
 use cluster_state::{plan, snapshot, wire_node, wire_shard};
 
-/// Most data shards of a cluster, as at its start.
+/// Maximum number of data shards, the same as at bootstrap.
 const DATA_SHARDS_MAX: usize = 10_000;
 
 methods! {
@@ -105,7 +104,7 @@ impl Api {
     ) -> Result<Response<v1::AddShardsResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
         if !(1..=SHARDS_PER_COMMAND_MAX).contains(&message.count.into()) {
-            let problem = format!("must be from 1 to {SHARDS_PER_COMMAND_MAX}");
+            let problem = format!("count must be from 1 to {SHARDS_PER_COMMAND_MAX}");
             return Err(Failure::field("count", problem));
         }
         let local = |owner| add_here(&call, owner, message.count);
@@ -134,7 +133,7 @@ impl Api {
 
 fn nodes(wire: &[u64]) -> Result<BTreeSet<NodeId>, Failure> {
     if wire.is_empty() {
-        return Err(Failure::field("node_ids", "must name a node"));
+        return Err(Failure::field("node_ids", "node_ids must not be empty"));
     }
     if wire.len() > CLUSTER_NODES_MAX {
         let limit = "cluster_nodes_max";
@@ -143,7 +142,7 @@ fn nodes(wire: &[u64]) -> Result<BTreeSet<NodeId>, Failure> {
     Ok(wire.iter().copied().map(NodeId).collect())
 }
 
-/// What an operator wants of some nodes.
+/// A requested state change for a set of nodes.
 struct NodeChange {
     intent: NodeIntent,
     nodes: BTreeSet<NodeId>,
@@ -151,7 +150,7 @@ struct NodeChange {
 }
 
 impl NodeChange {
-    /// Records the change, unless something is in its way or nothing is to be changed. Returns what follows from it.
+    /// Records the change, unless it is blocked or a dry run. Returns the resulting plan.
     async fn make(&self, call: &Call, owner: Owner) -> Result<v1::MovePlan, Failure> {
         let request = match self.intent {
             NodeIntent::Stay => PlanRequest::None,
@@ -166,7 +165,7 @@ impl NodeChange {
         let command = SystemCommand::SetNodeState(SetNodeState { intent, nodes });
         change_directory(call, owner, &command).await?;
         match intent {
-            // What evens out the cluster is planned once the nodes have replicas to get.
+            // Rebalancing is planned later, once the nodes can receive replicas.
             NodeIntent::Stay => Ok(v1::MovePlan { is_complete: true, ..v1::MovePlan::default() }),
             _ => Ok(plan),
         }
@@ -192,7 +191,7 @@ async fn add_here(call: &Call, owner: Owner, count: u32) -> Result<v1::AddShards
     }
     let factor = snapshot.settings.replication_factor;
     let replication_factor = u8::try_from(factor).expect("the planner bounds it");
-    // The total, so that the command makes no more if it is applied twice.
+    // The command carries the total, which makes it idempotent.
     let count = u32::try_from(wanted).expect("below the limit");
     let command = SystemCommand::CreateShards(CreateShards { count, replication_factor });
     match change_directory(call, owner, &command).await? {
@@ -200,6 +199,6 @@ async fn add_here(call: &Call, owner: Owner, count: u32) -> Result<v1::AddShards
             let shards = shards_here(call, |shard| created.contains(&shard)).await?;
             Ok(v1::AddShardsResponse { shards })
         }
-        _ => Err(Failure::Internal("new shards were answered as something else")),
+        _ => Err(Failure::Internal("unexpected result type for creating shards")),
     }
 }

@@ -1,6 +1,6 @@
-//! `RecoverQuorum` and `RecoverDirectory`: going on without a majority that is lost for good.
+//! `RecoverQuorum` and `RecoverDirectory`: recovery from the permanent loss of a quorum.
 //!
-//! Owns the checks before anything is given up. Must never take silence for a loss that an operator has not confirmed.
+//! An unresponsive node is treated as lost only after an operator has confirmed it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::listener::places::is_from_here;
 use crate::membership::gone_after;
 use crate::routing::{Call, Owner, query_failure};
 
-/// Time limit for this node's copy of the metadata to include what was committed.
+/// Timeout for the local metadata to catch up with the committed state.
 const DIRECTORY_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl Api {
@@ -66,12 +66,12 @@ fn check_cluster(call: &Call, cluster_id: &str) -> Result<(), Failure> {
     let own = call.context.identity.cluster.to_string();
     match cluster_id == own {
         true => Ok(()),
-        false => Err(Failure::field("cluster_id", "is not the ID of this cluster")),
+        false => Err(Failure::field("cluster_id", "cluster_id is not the ID of this cluster")),
     }
 }
 
-/// Errors unless the caller is on the machine of a node. Whoever only reaches the port could otherwise split the cluster
-/// while its network is cut.
+/// Errors unless the caller is on a node's host. Otherwise any client that can reach the port could cause a split brain
+/// during a network partition.
 fn check_place(is_on_a_node: bool) -> Result<(), Failure> {
     if is_on_a_node { Ok(()) } else { Err(PlanRefusal::RemoteRequest.into()) }
 }
@@ -113,7 +113,7 @@ async fn current_directory(call: &Call) -> Result<VaultRow, Failure> {
     let tip = call.context.reader.tip(VaultRef::SYSTEM).map_err(query_failure)?;
     match call.context.directory.wait_revision(tip.height, DIRECTORY_TIME_MAX).await {
         true => Ok(tip),
-        false => Err(Failure::not_ready("the directory here is behind")),
+        false => Err(Failure::not_ready("the local copy of the metadata is stale")),
     }
 }
 

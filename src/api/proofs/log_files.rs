@@ -1,8 +1,8 @@
-//! Files that other programs fetch from a node: signed checkpoints, hash tiles and entry bundles of the vaults' block
-//! logs, trust bundles, and a vault's newest signed block as a saved proof.
+//! Files served over HTTP: signed checkpoints, hash tiles and entry bundles of the vaults' block logs, trust bundles,
+//! and a saved proof of a vault's latest signed block.
 //!
-//! Owns the consistency of a node's files: it serves no checkpoint over entries that it lacks. Must never serve a log
-//! without having a replica of it, nor sign anything itself: it requests checkpoints as clients do.
+//! A node serves a log only if it has a replica, and a checkpoint only once it has all entries that the checkpoint
+//! covers. This module does not sign: it requests checkpoints as clients do.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,22 +29,22 @@ use crate::routing::query_failure;
 const SIGNED_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a checkpoint waits for the local replica to have the entries that it covers.
 const COVERED_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Time limit for a proved read of `_system`.
+/// Timeout for a verified read of `_system`.
 const PROOF_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Why a file of a log is not served.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum LogFileError {
     #[error("this node has no replica of vault {0}; another node may have one")]
     NotHere(VaultRef),
     #[error("the vault's log has epoch {log_epoch}")]
     OtherLog { log_epoch: u64 },
-    #[error("the log has {size} entries here, too few for this tile")]
+    #[error("the local log has only {size} entries, too few for this tile")]
     BeyondLog { size: u64 },
-    #[error("the replica of shard {0} on this node is being renewed")]
+    #[error("the replica of shard {0} on this node is being rebuilt")]
     Renewed(ShardId),
-    /// The node cannot answer, or no leader signs.
+    /// The node cannot serve the request, or no leader is available to sign.
     #[error(transparent)]
     Failure(#[from] Failure),
 }
@@ -83,7 +83,7 @@ impl Api {
         });
         request.set_timeout(SIGNED_WAIT_MAX);
         let note = Box::pin(self.get_checkpoint(request)).await?.into_inner().note;
-        let malformed = |_| Failure::Internal("a signed note of this cluster cannot be read");
+        let malformed = |_| Failure::Internal("failed to parse this cluster's signed note");
         let signed = SignedNote::parse(&note).and_then(|note| note.checkpoint());
         let signed = signed.map_err(malformed)?;
         if signed.origin.log_epoch != path.log_epoch {
@@ -102,11 +102,11 @@ async fn wait_for_entries(
 ) -> Result<(), LogFileError> {
     let held = || held_row(context, &context.reader.view(), path);
     let reached = context.blocks.wait_until(path.vault, || Ok(held()?.log_size >= size));
-    let behind = || Failure::not_ready("its replica has not yet what the newest checkpoint covers");
+    let behind = || Failure::not_ready("the local replica is behind the latest checkpoint");
     tokio::time::timeout(COVERED_WAIT_MAX, reached).await.map_err(|_| behind())?
 }
 
-/// Reads a file away from the threads that serve requests, as it may have to come from disk.
+/// Reads a file on a blocking thread, since it may need disk I/O.
 async fn read_blocking<R>(
     context: Arc<NodeContext>,
     path: LogPath,
@@ -124,7 +124,7 @@ where
             error => query_failure(error).into(),
         })
     });
-    let ended = |_| LogFileError::Failure(Failure::Internal("reading a log's file ended early"));
+    let ended = |_| LogFileError::Failure(Failure::Internal("the log file read task failed"));
     reading.await.map_err(ended)?
 }
 
@@ -168,8 +168,8 @@ impl Api {
         Ok(bundle.ok_or_else(no_bundle)?.encode())
     }
 
-    /// Proves the newest block of a vault that has a replica here, under the newest trust bundle. Errors if there is no
-    /// such replica, or nobody signs.
+    /// Proves the latest block of a vault with a local replica, under the latest trust bundle. Errors if there is no
+    /// local replica or no checkpoint can be signed.
     pub async fn newest_block_proof(&self, vault: VaultRef) -> Result<Vec<u8>, LogFileError> {
         let context = self.slot.get()?.clone();
         let bundle = context.directory.copy.trust_bundle().ok_or_else(no_bundle)?;
@@ -180,10 +180,10 @@ impl Api {
         let resource = LogResource::Checkpoint;
         let path = LogPath { vault, log_epoch: row.log_epoch, resource };
         let note = Box::pin(self.log_file(path)).await?;
-        let malformed = |_| Failure::Internal("a signed note of this cluster cannot be read");
+        let malformed = |_| Failure::Internal("failed to parse this cluster's signed note");
         let signed = SignedNote::parse(&note).and_then(|note| note.checkpoint());
         let size = signed.map_err(malformed)?.size;
-        // A log that is signed has its first block.
+        // A signed log contains at least its genesis block.
         let height = size.saturating_sub(1);
         let (header, _) = context.reader.block_header(vault, height).map_err(query_failure)?;
         let header_path = context.reader.inclusion(vault, height, size).map_err(query_failure)?;
@@ -194,7 +194,7 @@ impl Api {
         Ok(SavedProof::new(voters, subject).encode())
     }
 
-    /// The reads of `_system` that show whose signatures count for a vault.
+    /// Returns the verified reads of `_system` that prove the voters of a vault's shard.
     async fn prove_voters(
         &self,
         bundle: &TrustBundle,
@@ -229,16 +229,16 @@ impl Api {
         });
         request.set_timeout(PROOF_TIME_MAX);
         let answer = Box::pin(self.verified_get(request)).await?.into_inner();
-        let malformed = |_| Failure::Internal("a proof of this cluster cannot be read");
+        let malformed = |_| Failure::Internal("failed to decode this cluster's proof");
         VerifiedRead::decode(&answer.package).map_err(malformed)
     }
 }
 
 fn no_bundle() -> Failure {
-    Failure::not_ready("it knows no trust bundle yet")
+    Failure::not_ready("it has no trust bundle yet")
 }
 
-/// The voters of `_system` may just have changed; the next bundle then names them.
+/// The voters of `_system` may have just changed, in which case the next bundle will list them.
 fn unproved(error: &dyn std::fmt::Display) -> Failure {
-    Failure::not_ready(format!("the voters are not proved under its trust bundle: {error}"))
+    Failure::not_ready(format!("failed to verify the voters against the local trust bundle: {error}"))
 }

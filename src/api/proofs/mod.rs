@@ -1,4 +1,4 @@
-//! Methods whose answers clients verify, and those that return the signatures behind them.
+//! Methods that return verifiable responses, and the checkpoints and trust bundles needed to verify them.
 
 pub(crate) mod log_files;
 pub(crate) mod queue;

@@ -1,6 +1,6 @@
-//! Requests that wait for a signature: those of one vault share one barrier, one proof and one signature.
+//! Batches requests that wait for a signature.
 //!
-//! Owns the queues. Must never split a request.
+//! Requests for one vault share one barrier, one proof and one signature. A request is never split across batches.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::signing::checkpoints::SignedCheckpoint;
 
-/// Keys of several requests that are proved together. Limited because the state machine waits in the meantime.
+/// Maximum keys in a batch of several requests. Limited because proving blocks the state machine.
 const KEYS_PER_PROOF_MAX: usize = 256;
 /// Number of queues above which idle ones are dropped.
 const QUEUES_MAX: usize = 4096;
@@ -29,7 +29,7 @@ pub(crate) struct ProvedState {
 /// Which signed checkpoint of the tip a request accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Signature {
-    /// Also a cached one.
+    /// A cached checkpoint is acceptable.
     Recent,
     /// Only one that is signed after the request arrived.
     New,
@@ -45,14 +45,14 @@ pub(super) struct Waiter {
 /// The requests that wait for a signature of one vault.
 #[derive(Default)]
 pub(super) struct Queue {
-    /// Held by the request that proves and signs for all that wait.
+    /// Held by the request that proves and signs for the whole batch.
     pub(super) lock: tokio::sync::Mutex<()>,
     /// Not taken by any batch yet.
     pub(super) waiting: Mutex<Vec<Waiter>>,
 }
 
 impl Queue {
-    /// Takes the requests that are proved together, the longest waiting first. A request is never split.
+    /// Takes the next batch in FIFO order. A request is never split.
     pub(super) fn take(&self) -> Vec<Waiter> {
         let mut waiting = self.waiting.lock();
         let mut keys = 0;
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_fit_are_taken_together_in_order() {
+    fn queue_batches_waiters_in_order_up_to_limit() {
         let queue = Queue::default();
         for keys in [KEYS_PER_READ_MAX, 1, 200, 55, 1, 2] {
             queue.waiting.lock().push(waiter(keys));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_in_use_stay_the_only_ones_of_their_vault() {
+    fn queue_in_use_survives_eviction() {
         let queues = Queues::default();
         let held = queues.of(VaultRef::new(1, 1));
         for vault in 2..=QUEUES_MAX as u64 + 2 {

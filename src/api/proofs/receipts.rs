@@ -1,6 +1,6 @@
-//! `GetReceipt` and `GetConsistencyProof`: proofs about the block log and what is in its blocks.
+//! `GetReceipt` and `GetConsistencyProof`: inclusion proofs for transactions and consistency proofs for the block log.
 //!
-//! Owns the lookup of a transaction in its block. Must never have a checkpoint signed for a request that has no answer.
+//! No checkpoint is signed for a request that cannot be satisfied.
 
 use ledger_proof::{BlockProof, Receipt, TransactionChoice, transaction};
 use ledger_proto::convert::{Consistency, ids};
@@ -33,7 +33,7 @@ impl ReceiptQuery {
         if height == 0 {
             return Err(Failure::field(
                 "block_height",
-                "is 0; the first block has no transactions",
+                "block_height is 0; the genesis block has no transactions",
             ));
         }
         let transaction = match &message.transaction {
@@ -41,7 +41,7 @@ impl ReceiptQuery {
                 TransactionChoice::Id(ids::transaction("tx_id", Some(tx_id))?)
             }
             Some(Choice::TxIndex(index)) => TransactionChoice::Index(*index),
-            None => return Err(Failure::field("transaction", "is missing: an id or an index")),
+            None => return Err(Failure::field("transaction", "either tx_id or tx_index must be set")),
         };
         Ok(ReceiptQuery { vault, height, transaction, known_size: message.known_size })
     }

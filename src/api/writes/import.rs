@@ -1,8 +1,8 @@
 //! `ImportBulk`: writes numbered chunks into one vault, each exactly once, and reports the progress.
 //!
-//! Owns the chunk numbers of one stream. A chunk is a write of the import's own client with the chunk's number as its
-//! sequence number, so the vault's session records the progress, whichever node is asked. Must never propose a chunk
-//! before the previous one, nor report one as durable before all previous ones are.
+//! Each chunk is a write by the import's client ID, with the chunk number as its sequence number. The vault's client
+//! session therefore records the progress, and the import can resume on any node. Chunks are proposed in order, and a
+//! chunk is reported as durable only after all earlier ones are.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -35,14 +35,14 @@ use crate::routing::{Call, Deadline, Owner, Place, query_failure};
 /// Progress reports streamed to one client.
 pub(crate) type ImportAnswers = AnswerStream<v1::ImportBulkResponse>;
 
-/// Answers queued for a slow client. Each one includes what the previous ones reported.
+/// Maximum responses queued for a slow client. Progress reports are cumulative.
 const QUEUED_MAX: usize = 16;
 /// How often an idle stream checks whether the node is still serving.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Longest time from a stream's beginning to its first message.
+/// Timeout for the first message of a stream.
 const BEGIN_TIME_MAX: Duration = Duration::from_millis(DEADLINE_MS_DEFAULT);
 
-/// Operations in flight from which no further chunk is read. Other writes to the vault queue behind them.
+/// Reading pauses once this many operations are in flight, because other writes to the vault queue behind them.
 const IN_FLIGHT_OPERATIONS_MAX: usize = 1000;
 
 type Chunks = Streaming<v1::ImportBulkRequest>;
@@ -62,7 +62,7 @@ impl Api {
         let first = first.map_err(|status| of_transport(&status).unwrap_or(Failure::Deadline))?;
         let begin = match first.and_then(|first| first.message) {
             Some(Message::Begin(begin)) => begin,
-            _ => return Err(Failure::field("begin", "must be the first message")),
+            _ => return Err(Failure::field("begin", "the first message must be begin")),
         };
         call.check_permission(&begin)?;
         let vault = ids::writable_vault_ref(begin.namespace_id, begin.vault_id)?;
@@ -130,9 +130,9 @@ struct Import {
     height: u64,
     in_flight: VecDeque<InFlightChunk>,
     window: Window,
-    /// No chunk is read before this time: the namespace is still being charged for earlier ones.
+    /// Rate limiting: no chunk is read before this time.
     rests_until: Instant,
-    /// A chunk failed.
+    /// True once a chunk has failed.
     is_broken: bool,
     answers: mpsc::Sender<Result<v1::ImportBulkResponse, Status>>,
 }
@@ -174,7 +174,7 @@ impl Import {
                     continue;
                 }
                 message = chunks.message(), if has_room && !rests => message,
-                // While nothing is read, only this shows that the client has disconnected.
+                // While reading is paused, this is the only way to detect a disconnected client.
                 () = self.answers.closed(), if rests => return Ok(()),
                 () = tokio::time::sleep(pause) => continue,
             };
@@ -197,8 +197,9 @@ impl Import {
         self.window.has_room() && operations < IN_FLIGHT_OPERATIONS_MAX
     }
 
-    /// Throttles an import to its namespace's rate instead of refusing it: the next chunk is read when this one is paid
-    /// for. This node counts it, whichever node the client is connected to.
+    /// Throttles the import to its namespace's rate limit instead of rejecting it: the next chunk is read once the
+    /// token bucket has recovered from this one. The leader does the accounting, whichever node the client is connected
+    /// to.
     fn rest_after(&mut self, operations: usize) {
         let (admission, now) = (&self.call.context.admission, Instant::now());
         let namespace = self.owner.vault.namespace;
@@ -208,11 +209,11 @@ impl Import {
     /// Proposes a chunk. Returns its number of operations, or 0 if it was accepted before.
     fn take(&mut self, message: v1::ImportBulkRequest) -> Result<usize, Failure> {
         let Some(Message::Chunk(chunk)) = message.message else {
-            return Err(Failure::field("chunk", "must be every message but the first"));
+            return Err(Failure::field("chunk", "every message after the first must be a chunk"));
         };
         let (number, bytes) = (chunk.number, chunk.encoded_len());
         if number == 0 || number > self.next {
-            let problem = format!("is {number} and must be {}", self.next);
+            let problem = format!("chunk number is {number}, expected {}", self.next);
             return Err(Failure::field("chunk.number", problem));
         }
         if number < self.next {
@@ -231,7 +232,7 @@ impl Import {
             include_proof: false,
         };
         let completed = move |outcome| {
-            // A stream that has ended needs no answer.
+            // A send error means that the stream has ended.
             let _ = sender.send(outcome);
         };
         let (call, body) = (self.call.until(deadline), command_body(&write));
@@ -280,7 +281,7 @@ impl Import {
             CommandResult::Write(WriteResult::SequenceGap { .. }) => {
                 return Err(Failure::OutcomeUnknown);
             }
-            _ => return Err(Failure::Internal("a chunk was answered as something else")),
+            _ => return Err(Failure::Internal("unexpected result type for an import chunk")),
         }
         self.durable = self.durable.max(number);
         Ok(())

@@ -1,7 +1,6 @@
-//! Writes: a request becomes one command, which the leader of the vault's shard proposes, and its result is returned.
+//! The write path: a request becomes one command, which the leader of the vault's shard proposes and applies.
 //!
-//! Owns the steps from a validated request to its answer. Must never propose what is not fully validated: a bad command
-//! in the log would stop every replica.
+//! A request is fully validated before it is proposed, because a malformed command in the log would stop every replica.
 
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ use crate::context::NodeContext;
 use crate::error::Failure;
 use crate::routing::{Call, Place, RouteAttempts, query_failure};
 
-/// Pause before a write whose outcome is unknown is repeated.
+/// Delay before retrying a write whose outcome is unknown.
 const REPEAT_AFTER: Duration = Duration::from_millis(20);
 
 #[tonic::async_trait]
@@ -52,19 +51,19 @@ impl v1::write_service_server::WriteService for Api {
 }
 
 impl Api {
-    /// Executes a write. If the outcome is unknown, for example because the leader was killed, repeats the write under
-    /// its idempotency key as long as the caller waits, so that most callers need not. The answer is the one that the
-    /// first attempt would have had.
+    /// Executes a write. If the outcome is unknown, for example because the leader crashed, retries under the same
+    /// idempotency key until the deadline, so that most callers need not retry. The response is the one that the first
+    /// attempt would have returned.
     ///
-    /// Proposes here or forwards, and tries other routes if the first was stale. A batch is executed in the same way: it
-    /// is one transaction, with the same payload as a write of all its operations.
+    /// Proposes locally or forwards to the leader, and tries other routes if the first was stale. A batch takes the
+    /// same path: it is one transaction, with the same payload as a write of all its operations.
     pub(crate) async fn execute(
         &self,
         call: &Call,
         input: WriteInput,
     ) -> Result<Response<v1::WriteResponse>, Failure> {
         call.admit(input.vault, input.operations.len())?;
-        // A forwarded write is repeated by the node that received it first.
+        // A forwarded write is retried by the node that first received it.
         let may_repeat = matches!(input.dedup, Dedup::IdempotencyKey(_)) && !call.is_forwarded;
         let mut earlier_may_happen = false;
         let mut attempts = RouteAttempts::begin();
@@ -90,7 +89,7 @@ impl Api {
     }
 }
 
-/// Decides where a write is executed. With the setting on, a missing vault is created first.
+/// Routes a write. With `auto_create_vaults` enabled, a missing vault is created first.
 pub(crate) async fn place_for_write(
     call: &Call,
     vault: VaultRef,
@@ -130,8 +129,8 @@ pub(crate) fn command_body(input: &WriteInput) -> Vec<u8> {
     WriteCommand::encode_parts(tx_id, &input.client, input.dedup, actor, &input.operations)
 }
 
-/// The result of a write if an earlier attempt may still take effect. A commit is final, but a refusal is only about
-/// the last attempt: a condition that failed now may hold when the earlier attempt arrives.
+/// Determines the result of a write when an earlier attempt may still take effect. A commit is final, but a rejection
+/// only covers the last attempt: a condition that failed now may hold when the earlier attempt is applied.
 fn finalize(
     outcome: Result<Response<v1::WriteResponse>, Failure>,
     earlier_may_happen: bool,
@@ -148,7 +147,7 @@ fn finalize(
     if is_final || !earlier_may_happen { outcome } else { Err(Failure::OutcomeUnknown) }
 }
 
-/// The answer to a write that was applied.
+/// Builds the response to an applied write.
 pub(crate) fn answer_of(
     context: &NodeContext,
     vault: VaultRef,
@@ -156,7 +155,7 @@ pub(crate) fn answer_of(
     include_proof: bool,
 ) -> Result<v1::WriteResponse, Failure> {
     let CommandResult::Write(result) = result else {
-        return Err(Failure::Internal("a write was answered as something else"));
+        return Err(Failure::Internal("unexpected result type for a write"));
     };
     let result = match result {
         WriteResult::Committed(committed) => {
@@ -196,7 +195,7 @@ fn success_of(
         let leaves: Vec<_> =
             block.transactions.iter().map(|(_, bytes)| transaction::tx_leaf(bytes)).collect();
         let index = committed.tx_index as usize;
-        let leaf = leaves.get(index).ok_or(Failure::Internal("a block lacks a transaction"))?;
+        let leaf = leaves.get(index).ok_or(Failure::Internal("committed transaction is missing from its block"))?;
         let path = transaction::inclusion_path(&leaves, index);
         let size = leaves.len() as u64;
         success.tx_proof = Some(wire_path(*leaf, u64::from(committed.tx_index), size, &path));
@@ -207,7 +206,7 @@ fn success_of(
 }
 
 pub(super) fn sequence_exhausted() -> Failure {
-    Failure::field("client_id", "has no sequence number left in this vault; use another ID")
+    Failure::field("client_id", "client_id has exhausted its sequence numbers in this vault; use another ID")
 }
 
 /// The error for a write that had no effect of its own. Must not be called for one that committed.
@@ -225,7 +224,7 @@ fn error_of(result: WriteResult) -> v1::WriteError {
             error.committed_tx_id = Some(tx_id.into());
             error.committed_block_height = Some(height);
             error.assigned_sequence = Some(sequence);
-            let message = "the idempotency key was used with other operations".to_owned();
+            let message = "the idempotency key was already used with different operations".to_owned();
             (v1::WriteErrorCode::IdempotencyKeyReused, message)
         }
         WriteResult::SequenceGap { last } => {
@@ -240,7 +239,7 @@ fn error_of(result: WriteResult) -> v1::WriteError {
         WriteResult::Committed(_)
         | WriteResult::ContractMixed { .. }
         | WriteResult::SequenceExhausted => {
-            unreachable!("these are answered before")
+            unreachable!("the caller handles these results")
         }
     };
     error.code = code.into();
@@ -253,10 +252,10 @@ fn condition_message(failure: &ConditionFailure) -> (v1::WriteErrorCode, String)
         FailedCondition::KeyExists => (v1::WriteErrorCode::KeyExists, "the key exists"),
         FailedCondition::KeyNotFound => (v1::WriteErrorCode::KeyNotFound, "the key does not exist"),
         FailedCondition::VersionMismatch => {
-            (v1::WriteErrorCode::VersionMismatch, "the key has another version")
+            (v1::WriteErrorCode::VersionMismatch, "the key has a different version")
         }
         FailedCondition::ValueMismatch => {
-            (v1::WriteErrorCode::ValueMismatch, "the key has another value")
+            (v1::WriteErrorCode::ValueMismatch, "the key has a different value")
         }
     };
     (code, format!("operation {}: {problem}", failure.operation))
@@ -289,7 +288,7 @@ mod tests {
 
     /// A body that does not decode would stop every replica of the shard.
     #[test]
-    fn the_largest_legal_request_is_a_command_that_decodes() {
+    fn write_command_decodes_for_largest_valid_request() {
         let key = "k".repeat(KEY_BYTES_MAX);
         let value = vec![7; VALUE_BYTES_MAX];
         let part = "r".repeat((STATE_KEY_BYTES_MAX - 3) / 3);
@@ -352,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn session_refusals_report_what_was_committed() {
+    fn session_rejections_report_committed_write() {
         let reused = error_of(WriteResult::IdempotencyKeyReused {
             tx_id: TxId([3; 16]),
             height: 9,
@@ -368,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_no_outcome_on_an_earlier_attempt() {
+    fn finalize_reports_unknown_outcome_after_earlier_attempt() {
         let answer = |result| Ok(Response::new(v1::WriteResponse { result: Some(result) }));
         let refused = |code: v1::WriteErrorCode| {
             let error = v1::WriteError { code: code.into(), ..v1::WriteError::default() };
@@ -385,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_answered_as_its_write() {
+    fn batch_response_matches_write_response() {
         let success = v1::WriteSuccess {
             tx_id: Some(v1::TxId { id: vec![1; 16] }),
             block_height: 5,
@@ -396,7 +395,7 @@ mod tests {
         let result = Some(v1::write_response::Result::Success(success));
         let batch = batch_answer(v1::WriteResponse { result });
         let Some(v1::batch_write_response::Result::Success(success)) = batch.result else {
-            panic!("a success stays one");
+            panic!("expected a success");
         };
         assert_eq!((success.block_height, success.assigned_sequence), (5, 6));
         assert_eq!(success.operation_outcomes, [1, 2]);

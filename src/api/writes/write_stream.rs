@@ -1,8 +1,8 @@
-//! `WriteStream`: many writes in flight on one stream, each answered when it is committed or refused.
+//! `WriteStream`: pipelines writes on one stream. Each write gets a response when it is committed or rejected.
 //!
-//! Owns a stream's window: how many of its writes and bytes are in flight, and in which order they are proposed. A
-//! write that this node can propose needs no task; one that must wait or be forwarded has its own. Must never continue
-//! reading while the window is full, nor end without having answered what it read.
+//! A flow-control window limits the writes and bytes in flight, and the stream is not read while the window is full. A
+//! write that this node can propose needs no task; one that must wait or be forwarded gets its own. Writes with
+//! sequence numbers keep their order. The stream ends only after every write that was read has a response.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -30,16 +30,16 @@ use crate::listener::places::{AnswerStream, ClientAddress, StreamPlace};
 use crate::listener::window::Window;
 use crate::routing::{Call, Deadline, LEADER, Owner, SHARD};
 
-/// Answers streamed to one client.
+/// Responses streamed to one client.
 pub(crate) type WriteAnswers = AnswerStream<v1::WriteStreamResponse>;
 
-/// How often a stream checks for passed deadlines, and whether the node is still serving.
+/// How often a stream checks for expired deadlines, and whether the node is still serving.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long after its deadline a forwarded write may still finish.
 const FORWARDED_PATIENCE: Duration = Duration::from_secs(1);
 /// Writes accepted before other tasks of this thread may run.
 const ACCEPTED_AT_ONCE_MAX: usize = 64;
-/// Outcomes that may be queued: those of a full window, and of as many writes whose deadline passed.
+/// Capacity of the outcome queue: a full window, plus as many writes that have timed out.
 const COMPLETIONS_MAX: usize = 2 * STREAM_WRITES_MAX;
 /// The method's name among the request durations.
 pub(crate) const METHOD: &str = "/ledger.v1.Ledger/WriteStream";
@@ -57,7 +57,7 @@ impl Api {
     }
 }
 
-/// A write that was read and not answered yet.
+/// A write that was read and has no response yet.
 struct InFlightWrite {
     correlation_id: u64,
     bytes: usize,
@@ -67,7 +67,8 @@ struct InFlightWrite {
 }
 
 impl InFlightWrite {
-    /// True once it must be answered here. A forwarded write nearly always finishes by itself.
+    /// Returns true if the write has timed out. A forwarded write gets a grace period, since it almost always completes
+    /// on its own.
     fn is_late(&self, now: Instant) -> bool {
         let patience = match self.stage {
             WriteStage::Forwarded { .. } => FORWARDED_PATIENCE,
@@ -82,7 +83,7 @@ enum WriteStage {
     Proposed { owner: Owner, include_proof: bool },
     /// Behind an earlier write of its client, or not processed yet.
     Queued,
-    /// Waiting for a temporary obstacle to pass, or forwarded.
+    /// Forwarded, or waiting for a transient condition to clear.
     Forwarded { queue: Option<VaultRef> },
 }
 
@@ -94,7 +95,7 @@ struct WriteStream {
     call: Call,
     /// The client's side, until it ends or nothing more is accepted from it.
     inbound: Option<Streaming<v1::WriteStreamRequest>>,
-    /// The error with which the stream ends once everything is answered, if any.
+    /// The error, if any, with which the stream ends after all responses are sent.
     ending: Option<Failure>,
     next_ticket: u64,
     in_flight: HashMap<u64, InFlightWrite>,
@@ -106,7 +107,7 @@ struct WriteStream {
     completions: mpsc::Sender<(u64, ProposeOutcome)>,
     answers: VecDeque<v1::WriteStreamResponse>,
     next_poll: Pin<Box<Sleep>>,
-    /// When something was last received or answered.
+    /// Time of the last request or response.
     last_used: Instant,
     durations: Histogram,
     _place: StreamPlace,
@@ -146,7 +147,7 @@ impl WriteStream {
         let v1::WriteStreamRequest { correlation_id, timeout_ms, write } = message;
         let began = Instant::now();
         let deadline = Deadline::of_stream(timeout_ms);
-        let missing = || Failure::field("write", "is missing");
+        let missing = || Failure::field("write", "write is missing");
         let write = write.ok_or_else(missing);
         let write = write.and_then(|write| self.call.check_permission(&write).map(|()| write));
         let bytes = write.as_ref().map_or(0, v1::WriteRequest::encoded_len);
@@ -184,7 +185,7 @@ impl WriteStream {
             waiting.stage = WriteStage::Proposed { owner, include_proof };
             let call = self.call.until(waiting.deadline);
             let completions = self.completions.clone();
-            // A stream that ended needs no answer, nor one that gave up on more writes than its queue holds.
+            // Drop the outcome if the stream has ended, or if more writes have timed out than the queue holds.
             let completed = move |outcome| {
                 let _ = completions.try_send((ticket, outcome));
             };
@@ -219,7 +220,7 @@ impl WriteStream {
         }
     }
 
-    /// Answers a write and makes room for another. One that was answered already is ignored.
+    /// Queues the response to a write and frees its window space. Does nothing if the write already has a response.
     fn answer(&mut self, ticket: u64, outcome: Result<v1::WriteStreamResponse, Failure>) {
         let Some(ended) = self.in_flight.remove(&ticket) else { return };
         self.window.give_back(ended.bytes);
@@ -233,7 +234,7 @@ impl WriteStream {
         self.answers.push_back(response);
     }
 
-    /// A write that was proposed here has ended.
+    /// Handles the outcome of a locally proposed write.
     fn finish(&mut self, ticket: u64, outcome: ProposeOutcome) {
         let Some(InFlightWrite { stage: WriteStage::Proposed { owner, include_proof }, .. }) =
             self.in_flight.get(&ticket)
@@ -259,7 +260,7 @@ impl WriteStream {
         }
     }
 
-    /// Answers writes whose deadline has passed, and ends a stream that only occupies its permit.
+    /// Fails writes whose deadline has expired, and ends the stream if it is idle or the node is draining.
     fn check_deadlines(&mut self) {
         if self.api.slot.stage() >= Stage::Draining && self.inbound.take().is_some() {
             self.ending = Some(Failure::Draining);
@@ -282,7 +283,7 @@ impl WriteStream {
         }
     }
 
-    /// Answers a write whose deadline has passed. One that was proposed or forwarded may still be applied.
+    /// Fails a write whose deadline has expired. If it was proposed or forwarded, it may still be applied.
     fn give_up(&mut self, ticket: u64) {
         match self.in_flight.get(&ticket).map(|one| &one.stage) {
             Some(WriteStage::Queued) => self.answer(ticket, Err(Failure::Deadline)),
@@ -293,15 +294,15 @@ impl WriteStream {
         }
     }
 
-    /// Processes what happened on this node: finished proposals, finished forwarded writes, and the timer. False if
-    /// there was nothing.
+    /// Polls local events: finished proposals, finished forwarded writes and the timer. Returns false if none was
+    /// ready.
     fn poll_node(&mut self, context: &mut Context<'_>) -> bool {
         if let Poll::Ready(Some((ticket, outcome))) = self.completed.poll_recv(context) {
             self.finish(ticket, outcome);
             return true;
         }
         if let Poll::Ready(Some(joined)) = self.forwarded.poll_join_next(context) {
-            // A task that panicked leaves its write to the deadline.
+            // If a task panicked, its write times out.
             if let Ok((ticket, outcome)) = joined {
                 self.finish_forwarded(ticket, outcome);
             }
@@ -315,7 +316,7 @@ impl WriteStream {
         false
     }
 
-    /// Accepts what the client sent, if there is room for it. False if there was nothing, not even an end.
+    /// Polls the client's stream if the window has space. Returns false if neither a message nor the end was ready.
     fn poll_client(&mut self, context: &mut Context<'_>) -> bool {
         if !self.window.has_room() {
             return false;
@@ -381,7 +382,7 @@ fn plain(answer: v1::WriteResponse) -> v1::WriteStreamResponse {
     }
 }
 
-/// The answer of a write that may have been executed elsewhere, with the leader there.
+/// Builds the stream response for a write that may have been forwarded, including the leader's address.
 fn with_leader(response: Response<v1::WriteResponse>) -> v1::WriteStreamResponse {
     let text = |name| response.metadata().get(name).and_then(|value| value.to_str().ok());
     let leader_address = text(LEADER).map(str::to_owned);

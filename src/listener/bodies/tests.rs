@@ -1,4 +1,4 @@
-//! Bodies that arrive in pieces, late or never.
+//! Tests for bodies that arrive fragmented, late or not at all.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::listener::connections::{Caller, Side, lone_caller};
 
 const SOON: Duration = Duration::from_millis(50);
 
-/// A body that sends its pieces and then stalls: neither data nor an end.
+/// A body that sends its chunks and then stalls without ending.
 fn stuck(pieces: Vec<Vec<u8>>) -> Body {
     let pieces = tokio_stream::iter(pieces).map(Ok::<_, Infallible>);
     Body::new(axum::body::Body::from_stream(pieces.chain(tokio_stream::pending())))
@@ -35,7 +35,7 @@ where
     std::future::poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await
 }
 
-/// A message of this length with its gRPC head.
+/// A message of this length with its gRPC frame header.
 fn message(len: usize) -> Vec<u8> {
     let mut bytes = vec![0];
     bytes.extend(u32::try_from(len).unwrap().to_be_bytes());
@@ -48,7 +48,7 @@ fn why(status: &Status) -> (Code, String) {
 }
 
 #[test]
-fn the_unfinished_message_at_the_end_of_a_body_is_known_however_it_is_cut() {
+fn partial_message_is_tracked_across_any_split() {
     let whole = [message(300), message(0), message(70_000)].concat();
     for step in [1, 2, 3, 7, 304, 305, 306, 5_000, 80_000] {
         let (mut partial, mut messages) = (PartialMessage::default(), 0);
@@ -66,7 +66,7 @@ fn the_unfinished_message_at_the_end_of_a_body_is_known_however_it_is_cut() {
 }
 
 #[tokio::test]
-async fn a_message_that_does_not_arrive_ends_its_request_and_gives_its_memory_back() {
+async fn stalled_message_times_out_and_releases_memory() {
     let (caller, held) = lone_caller(64 << 20);
     let half = message(1 << 20)[..1 << 19].to_vec();
     let arrival = Arrival::Whole(SOON);
@@ -82,15 +82,15 @@ async fn a_message_that_does_not_arrive_ends_its_request_and_gives_its_memory_ba
 }
 
 #[tokio::test]
-async fn a_stream_may_be_silent_between_its_messages_and_not_within_one() {
+async fn stream_may_idle_between_messages_but_not_within_one() {
     let (caller, held) = lone_caller(64 << 20);
     let pieces = [message(100_000), message(100_000)[..50_000].to_vec()];
     let (mut body, _place) =
         request(&caller, &pieces[..1], Arrival::Each { message: SOON, silence: None });
     next(&mut body).await.unwrap().unwrap();
     let silence = tokio::time::timeout(4 * SOON, next(&mut body)).await;
-    assert!(silence.is_err(), "nothing has to come");
-    assert_eq!(held(), REQUEST_BYTES_MIN, "a whole message is its reader's");
+    assert!(silence.is_err(), "there is no idle timeout");
+    assert_eq!(held(), REQUEST_BYTES_MIN, "the reader accounts for complete messages");
     let (mut body, _place) =
         request(&caller, &pieces, Arrival::Each { message: SOON, silence: None });
     next(&mut body).await.unwrap().unwrap();
@@ -100,7 +100,7 @@ async fn a_stream_may_be_silent_between_its_messages_and_not_within_one() {
 }
 
 #[tokio::test]
-async fn a_stream_that_has_to_be_used_ends_in_silence() {
+async fn stream_with_idle_timeout_ends_when_idle() {
     let (caller, _held) = lone_caller(64 << 20);
     let arrival = Arrival::Each { message: 100 * SOON, silence: Some(SOON) };
     let (mut body, _place) = request(&caller, &[message(100)], arrival);
@@ -110,7 +110,7 @@ async fn a_stream_that_has_to_be_used_ends_in_silence() {
 }
 
 #[tokio::test]
-async fn a_message_that_changed_between_nodes_is_not_handed_on() {
+async fn corrupt_message_between_nodes_is_rejected() {
     let (caller, _held) = lone_caller(64 << 20);
     let whole = with_checksums(&message(300)).unwrap().to_vec();
     let read = async |bytes: &[u8], step: usize| {
@@ -140,7 +140,7 @@ async fn a_message_that_changed_between_nodes_is_not_handed_on() {
 }
 
 #[tokio::test]
-async fn a_body_for_which_there_is_no_memory_is_refused_with_a_reason() {
+async fn request_body_over_memory_limit_is_rejected_with_reason() {
     let (caller, _held) = lone_caller(4 << 20);
     let piece = message(8 << 20)[..1 << 20].to_vec();
     let arrival = Arrival::Whole(SOON);
@@ -162,7 +162,7 @@ async fn a_body_for_which_there_is_no_memory_is_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn an_answer_is_counted_until_it_is_sent_and_only_a_large_one_is_refused() {
+async fn response_is_charged_until_sent_and_rejected_only_if_large() {
     let (caller, held) = lone_caller(4 << 20);
     let answer = |len: usize| {
         let place = caller.begin(Side::Client).unwrap();
@@ -178,7 +178,7 @@ async fn an_answer_is_counted_until_it_is_sent_and_only_a_large_one_is_refused()
     assert_eq!(why(&status), (Code::ResourceExhausted, "OVERLOADED".to_owned()));
     assert!(second.is_end_stream() && next(&mut second).await.is_none());
     drop(second);
-    // Answers to writes are always sent.
+    // Responses to writes are always sent.
     let mut more = Vec::new();
     for _ in 0..20 {
         let place = caller.begin(Side::Client);

@@ -1,7 +1,6 @@
-//! Accepts connections, for both listeners, and through a socket on this machine.
+//! The accept loop for both TCP listeners and the Unix socket.
 //!
-//! Owns the `accept` loop. Must never spin: without a free descriptor, the next attempt comes after a pause, and an idle
-//! connection is evicted for it.
+//! When the process runs out of file descriptors, the loop evicts an idle connection and backs off instead of spinning.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -25,14 +24,14 @@ use crate::listener::certificates::{Certificates, identity_of};
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Idle time after which TCP keepalive checks the connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-/// Pause after the system had no descriptor or memory for a connection.
+/// Backoff after `accept` failed for lack of descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A listener with its connection limits.
 #[derive(Debug)]
 pub struct Acceptor {
     listener: TcpListener,
-    /// A socket for those who may administer this machine.
+    /// The Unix socket for local administrators.
     local: Option<UnixListener>,
     certificates: Option<Arc<Certificates>>,
     connections: Arc<Connections>,
@@ -50,12 +49,12 @@ impl Acceptor {
         Acceptor { listener, local: None, certificates: None, connections, handshake, pause: None }
     }
 
-    /// Accepts encrypted connections, too. The client decides.
+    /// Also accepts TLS connections on the same port. The client chooses whether to use TLS.
     pub fn with_certificates(self, certificates: Option<Arc<Certificates>>) -> Acceptor {
         Acceptor { certificates, ..self }
     }
 
-    /// Accepts connections from this machine, too. Whoever may use the socket may do everything.
+    /// Also accepts connections on a Unix socket. Its clients have all permissions.
     pub fn with_local(self, local: Option<UnixListener>) -> Acceptor {
         Acceptor { local, ..self }
     }
@@ -77,7 +76,7 @@ impl Acceptor {
                 Ok(None) => {}
                 Err(error) if is_of_one_connection(&error) => {}
                 Err(error) => {
-                    warn!(%error, "no connection can be accepted for a moment");
+                    warn!(%error, "failed to accept connection; backing off");
                     self.connections.metrics.pauses.inc();
                     self.connections.make_room();
                     self.pause = Some(Box::pin(tokio::time::sleep(ACCEPT_PAUSE)));
@@ -91,7 +90,7 @@ impl Acceptor {
         if let Ok(reached) = stream.local_addr() {
             caller.reached.get_or_init(|| reached);
         }
-        // A connection works without these options, only less well.
+        // These options are only optimizations, so errors are ignored.
         let _ = stream.set_nodelay(true);
         let _ = rustix::net::sockopt::set_socket_keepalive(&stream, true);
         let _ = rustix::net::sockopt::set_tcp_keepidle(&stream, KEEPALIVE_INTERVAL);
@@ -102,13 +101,13 @@ impl Acceptor {
         Some(Connection::new(socket, caller, displaced, self.handshake))
     }
 
-    /// Accepts only the node's own user and root: the socket's mode says the same, but its directory may be copied.
+    /// Accepts only the node's own user and root. The socket's mode enforces the same, but its directory may be copied.
     fn admit_local(&self, stream: UnixStream) -> Option<Connection> {
         let user = stream.peer_cred().ok()?.uid();
         if user != 0 && user != rustix::process::geteuid().as_raw() {
             return None;
         }
-        // An address that no other connection has, and that is of this machine.
+        // A loopback address that no TCP connection can have.
         let here = SocketAddr::from((Ipv6Addr::LOCALHOST, 0));
         let (caller, displaced) = self.connections.join_anyway(here)?;
         caller.reached.get_or_init(|| here);
@@ -117,7 +116,7 @@ impl Acceptor {
     }
 }
 
-/// Waits for the client's first byte, which says whether it encrypts, and for the TLS handshake if it does.
+/// Peeks at the client's first byte to detect TLS, and completes the handshake if it is used.
 pub(super) async fn open(stream: TcpStream, certificates: Arc<Certificates>) -> io::Result<Opened> {
     let mut first = [0];
     let count = stream.peek(&mut first).await?;

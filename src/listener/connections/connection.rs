@@ -1,12 +1,13 @@
-//! One connection: its bytes, who is at the other end, and the memory that it holds, for requests while they are read,
-//! decoded and answered, and for answers until they are sent.
+//! A single connection: its byte stream, the peer's identity and its memory accounting.
 //!
-//! Owns the handshake that the client must complete in time, and two budgets of memory: one for clients, and one for
-//! nodes, so that no client can delay Raft. Must never pass on a byte before the TLS handshake is over, nor wait for
-//! memory: a request without it is refused and can be retried.
+//! A client must complete its handshake before a timeout, and no byte is passed on before the TLS handshake finishes.
 //!
-//! A connection may hold as much as is left for all others. A single greedy one gets half of the budget, two get a
-//! third each, and something is always left for the next.
+//! Requests are charged while they are read, decoded and handled, and responses until they are sent. Clients and nodes
+//! have separate budgets, so that no client can delay Raft. A request never waits for memory: it is rejected with a
+//! retryable error.
+//!
+//! A connection may hold as much memory as remains free for all others. A single greedy connection gets half of the
+//! budget, two get a third each, and some is always left for the next.
 
 mod coalesce;
 
@@ -37,7 +38,7 @@ const HTTP2_HANDSHAKE_BYTES: usize = 24 + 9;
 /// Minimum charge per request: buffers, tasks and headers.
 pub const REQUEST_BYTES_MIN: u64 = 16 * 1024;
 
-/// What a client must send in time.
+/// What a client must send before the handshake timeout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Handshake {
     /// The HTTP/2 preface.
@@ -63,7 +64,7 @@ impl Greeting {
     }
 }
 
-/// An accepted connection with its slot. It reads as closed when it is evicted, or when its handshake took too long.
+/// An accepted connection with its slot. Reads return EOF after eviction or a handshake timeout.
 pub struct Connection {
     socket: Socket,
     caller: Arc<Caller>,
@@ -75,7 +76,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Takes the bytes of `socket`. It must complete its handshake in time, and ends when `displaced` says so.
+    /// Wraps `socket`. The connection ends on a handshake timeout or when `displaced` signals its eviction.
     pub(super) fn new(
         socket: Socket,
         caller: Arc<Caller>,
@@ -90,13 +91,13 @@ impl Connection {
         Connection { socket, caller, displaced: Some(displaced), greeting: Some(greeting), unsent }
     }
 
-    /// The other end.
+    /// Returns the remote end.
     pub fn caller(&self) -> &Arc<Caller> {
         &self.caller
     }
 
-    /// Waits until it can be read and written; `None` if the handshake failed. Tells the caller's identity as soon as
-    /// that is proved.
+    /// Waits until the stream is open; `None` if the handshake failed. Records the caller's identity once it is
+    /// authenticated.
     fn poll_stream(
         &mut self,
         context: &mut Context<'_>,
@@ -205,7 +206,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // HTTP/2 writes before it reads, so a client that is silent would never run out of time.
+        // HTTP/2 writes before it reads, so without this check a silent client would never time out.
         if matches!(self.socket, Socket::Opening(_)) && self.poll_end(context) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
@@ -237,12 +238,12 @@ impl AsyncWrite for Connection {
     }
 }
 
-/// The bytes of an open connection: unencrypted, encrypted, or from this machine.
+/// The byte stream of an open connection: plaintext TCP, TLS or a Unix socket.
 pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
-/// The bytes of a connection that just opened, and who has proved to send them.
+/// A newly opened stream and the client's authenticated identity, if any.
 pub(super) type Opened = (Box<dyn ByteStream>, Option<Identity>);
 
 /// The stream of one connection.
@@ -257,9 +258,9 @@ pub(super) enum Socket {
 /// The sender of a request, which determines the budget.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
-    /// A client's.
+    /// A client.
     Client,
-    /// Another node's.
+    /// Another node.
     Node,
 }
 
@@ -277,7 +278,7 @@ pub struct MemoryLimits {
 pub struct Caller {
     pub(super) connections: Arc<Connections>,
     pub(super) address: SocketAddr,
-    /// The address of this node that it has connected to.
+    /// The local address of the connection.
     pub(super) reached: OnceLock<SocketAddr>,
     /// Connections accepted before it.
     pub(super) arrival: u64,
@@ -286,26 +287,26 @@ pub struct Caller {
     /// Value of `arrivals` when its last request ended, or when it connected.
     pub(super) last_used: AtomicU64,
     pub(super) held: [AtomicU64; 2],
-    /// Who it is; without a proof, one of many.
+    /// The authenticated identity; unset for anonymous clients.
     pub(super) identity: OnceLock<Identity>,
-    /// It has carried a request that no node has proved to be its own.
+    /// True once the connection has carried a request that was not authenticated as coming from a node.
     pub(super) is_client: AtomicBool,
     pub(super) close: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 impl Caller {
-    /// Where the connection comes from.
+    /// Returns the remote address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Who it is. Everybody without a certificate is the same.
+    /// Returns the caller's identity. All clients without a certificate share one identity.
     pub fn identity(&self) -> &Identity {
         static PLAINTEXT: LazyLock<Identity> = LazyLock::new(Identity::plaintext);
         self.identity.get().unwrap_or(&PLAINTEXT)
     }
 
-    /// Records a proved identity.
+    /// Records an authenticated identity.
     pub(super) fn identify(&self, identity: Identity) {
         self.identity.get_or_init(|| identity);
     }
@@ -328,7 +329,7 @@ impl Caller {
         held.try_resize(bytes).then_some(held)
     }
 
-    /// Charges memory that is already in use, whatever the budget says.
+    /// Charges memory that is already in use, regardless of the budget.
     pub fn hold_anyway(self: &Arc<Self>, side: Side, bytes: u64) -> HeldMemory {
         let mut held = HeldMemory { caller: self.clone(), side, bytes: 0 };
         held.resize(bytes);
@@ -345,13 +346,13 @@ impl Caller {
         (max, &metrics.request_bytes[side as usize])
     }
 
-    /// Counts a request or an answer for which there is no memory, and returns the reason.
+    /// Counts a rejection for lack of memory and returns the error.
     pub fn no_memory(&self, side: Side) -> Failure {
         self.refusals().memory.inc();
         Failure::NoMemory { max: self.budget(side).0 }
     }
 
-    /// Counters of refused requests.
+    /// Counters of rejected requests.
     pub fn refusals(&self) -> &RefusalMetrics {
         &self.connections.metrics.refusals
     }
@@ -379,12 +380,12 @@ impl HeldMemory {
         self.caller.hold_anyway(self.side, bytes)
     }
 
-    /// Counts a message for which there is no memory, and returns the reason.
+    /// Counts a rejection for lack of memory and returns the error.
     pub fn refuse(&self) -> Failure {
         self.caller.no_memory(self.side)
     }
 
-    /// Counters of refused requests.
+    /// Counters of rejected requests.
     pub fn refusals(&self) -> &RefusalMetrics {
         self.caller.refusals()
     }
@@ -403,7 +404,7 @@ impl HeldMemory {
         own + more <= free
     }
 
-    /// Changes the reserved size. False, with nothing changed, if it would grow and there is no room.
+    /// Changes the reserved size. Returns false and changes nothing if growing would exceed the budget.
     pub fn try_resize(&mut self, bytes: u64) -> bool {
         if bytes > self.bytes && !self.fits(bytes - self.bytes) {
             return false;
@@ -412,7 +413,7 @@ impl HeldMemory {
         true
     }
 
-    /// Changes the charged size, whatever the budget says.
+    /// Changes the charged size, regardless of the budget.
     pub fn resize(&mut self, bytes: u64) {
         let (_, all) = self.caller.budget(self.side);
         let own = &self.caller.held[self.side as usize];
@@ -447,7 +448,7 @@ impl RequestPlace {
         &self.held
     }
 
-    /// Charges the size of the decoded message; 0 once it is answered.
+    /// Charges the size of the decoded message; set to 0 once the response is ready.
     pub fn set_message_bytes(&mut self, bytes: u64) {
         self.held.resize(bytes.max(REQUEST_BYTES_MIN));
     }
@@ -473,7 +474,7 @@ mod tests {
     use crate::listener::connections::lone_caller;
 
     #[tokio::test]
-    async fn a_client_that_begins_no_handshake_runs_out_of_time() {
+    async fn handshake_times_out_for_silent_client() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut silent = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();

@@ -1,14 +1,14 @@
-//! Divides the process's file descriptors.
+//! Divides the process's file descriptor limit between the store and the listeners.
 //!
-//! Owns the arithmetic. A part is reserved for the store: without a descriptor for its log it would end the process.
+//! The store has a reserved share, because failing to open a log file would make the process exit.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Most descriptors for the store.
+/// Maximum descriptors for the store.
 const STORE_MAX: usize = 4096;
-/// Most connections of the HTTP listener.
+/// Maximum connections to the HTTP listener.
 const HTTP_MAX: usize = 256;
-/// Most descriptors for everything else: connections to other nodes, snapshots, log files.
+/// Maximum descriptors for everything else: connections to other nodes, snapshots, log files.
 const OTHERS_MAX: usize = 1024;
 
 /// The descriptors by use.
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_store_keeps_its_part_however_few_there_are() {
+    fn store_keeps_its_share_at_any_limit() {
         let of = |limit| {
             let Descriptors { store, grpc, http } = Descriptors::of(limit);
             (store, grpc, http)
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn the_soft_limit_becomes_the_hard_one() {
+    fn soft_limit_is_raised_to_hard_limit() {
         let limit = raise_limit();
         let now = getrlimit(Resource::Nofile);
         assert_eq!(now.current, now.maximum);

@@ -20,7 +20,7 @@ fn is_closed((_, close): &mut JoinedCaller) -> bool {
 }
 
 #[test]
-fn a_new_connection_takes_the_place_of_the_one_that_was_idle_for_the_longest() {
+fn full_table_evicts_longest_idle_connection() {
     let all = connections(3, 3);
     let mut joined: Vec<JoinedCaller> =
         (0..3).map(|_| all.join(from("10.0.0.1")).unwrap()).collect();
@@ -47,7 +47,7 @@ fn a_new_connection_takes_the_place_of_the_one_that_was_idle_for_the_longest() {
 }
 
 #[test]
-fn an_address_with_all_its_places_takes_none_from_others() {
+fn address_at_its_limit_does_not_evict_other_addresses() {
     let all = connections(100, 2);
     let other = all.join(from("10.0.0.9")).unwrap();
     let greedy: Vec<JoinedCaller> = (0..2).map(|_| all.join(from("10.0.0.1")).unwrap()).collect();
@@ -70,7 +70,7 @@ fn addresses_of_one_ipv6_network_count_together() {
 }
 
 #[test]
-fn whoever_takes_all_he_can_leaves_something_for_the_next() {
+fn memory_budget_leaves_some_for_next_connection() {
     let all = connections(100, 100);
     let mut callers = (0..3).map(|_| all.join(from("10.0.0.1")).unwrap().0);
     let greedy = callers.next().unwrap();
@@ -94,7 +94,7 @@ fn whoever_takes_all_he_can_leaves_something_for_the_next() {
 }
 
 #[test]
-fn what_is_used_already_is_counted_and_not_refused() {
+fn memory_already_in_use_is_charged_not_rejected() {
     let all = connections(1, 1);
     let (caller, _close) = all.join(from("10.0.0.1")).unwrap();
     let mut place = caller.begin(Side::Client).unwrap();
@@ -108,7 +108,7 @@ fn what_is_used_already_is_counted_and_not_refused() {
 }
 
 #[test]
-fn clients_lose_their_connections_with_their_roles_and_nodes_keep_theirs() {
+fn revoke_closes_client_connections_but_not_node_connections() {
     let all = connections(10, 10);
     let mut joined: Vec<JoinedCaller> =
         (0..4).map(|_| all.join(from("10.0.0.1")).unwrap()).collect();
@@ -124,7 +124,7 @@ fn clients_lose_their_connections_with_their_roles_and_nodes_keep_theirs() {
 }
 
 #[test]
-fn an_administrator_of_this_machine_always_gets_in() {
+fn local_administrator_bypasses_connection_limit() {
     let all = connections(1, 1);
     let (first, _close) = all.join(from("::1")).unwrap();
     let _busy = first.begin(Side::Client).unwrap();

@@ -12,7 +12,7 @@ use tokio::io::AsyncWrite;
 
 use super::HeldMemory;
 
-/// Most bytes that are buffered.
+/// Maximum number of buffered bytes.
 const BUFFER_BYTES_MAX: usize = 32 * 1024;
 /// Polls of the connection's task that buffered bytes wait for, including the one that wrote them.
 const POLLS_MAX: u8 = 2;
@@ -31,7 +31,7 @@ impl WriteBuffer {
         WriteBuffer { bytes: Vec::new(), memory, polls: 0, needs_flush: false }
     }
 
-    /// Buffers the parts if there is room, and otherwise writes them behind what is buffered.
+    /// Buffers the parts if they fit; otherwise drains the buffer and writes them directly.
     pub(super) fn poll_write(
         &mut self,
         stream: &mut (impl AsyncWrite + Unpin),
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
     use crate::listener::connections::{Side, lone_caller};
 
-    /// Records each write by itself.
+    /// Records each write separately.
     #[derive(Default)]
     struct Writes(Vec<Vec<u8>>);
 
