@@ -208,7 +208,7 @@ macro_rules! command_table {
                 }
             }
 
-            /// Errors if the command's body does not decode completely.
+            /// Fails if the command's body does not decode completely.
             fn check(self, command: &Command<'_>) -> Result<CheckedCommand, DecodeError> {
                 match self {
                     $(CommandKind::$kind => {
@@ -291,7 +291,7 @@ command_table! {
 /// Latest allowed entry time, in the year 2262: the state machine adds to times, and no sum may overflow.
 const TIME_NS_MAX: u64 = i64::MAX as u64;
 
-/// Errors if entry data could not be applied: it does not decode completely, or was proposed under a feature level
+/// Fails if entry data could not be applied: it does not decode completely, or was proposed under a feature level
 /// above `known_level`, the highest that this node supports. Empty data is a new leader's first entry.
 pub fn check_entry_data(data: &[u8], known_level: u16) -> Result<(), DecodeError> {
     if data.is_empty() {
@@ -330,7 +330,7 @@ pub struct CheckedCommand {
     pub cost: u64,
 }
 
-/// Errors if a command is of an unknown kind, or its body does not decode completely.
+/// Fails if a command is of an unknown kind, or its body does not decode completely.
 pub fn check_command(command: &Command<'_>) -> Result<CheckedCommand, DecodeError> {
     kind_of(command)?.check(command)
 }

@@ -158,7 +158,7 @@ pub enum Input {
     /// Append a command to the shard's log, if this node leads it.
     Propose {
         shard: ShardId,
-        /// Answered once, by a [`Reply`] or with the applied command.
+        /// Identifies the request in its single response: a [`Reply`] or the applied command's result.
         token: Token,
         /// The encoded command (see [`crate::entry::Command`]).
         command: Vec<u8>,
@@ -168,7 +168,7 @@ pub enum Input {
     /// Report when a read that starts now can be served from the local state.
     Read {
         shard: ShardId,
-        /// Answered once by a [`ReadAnswer`].
+        /// Identifies the request in its single [`ReadAnswer`].
         token: Token,
         /// Monotonic milliseconds after which the request has expired.
         deadline_ms: u64,
@@ -445,7 +445,7 @@ pub enum Role {
     /// Follows a leader or waits for one.
     #[default]
     Follower,
-    /// Asks for votes or pre-votes.
+    /// Requests votes or pre-votes.
     Candidate,
     /// Leads.
     Leader,

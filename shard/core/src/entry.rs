@@ -57,11 +57,11 @@ pub const COMMANDS_PER_ENTRY_MAX: u32 = 4096;
 /// An entry of a shard's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogEntry {
-    /// Its log index.
+    /// The entry's log index.
     pub index: u64,
     /// The term it was proposed in.
     pub term: u64,
-    /// Whether it carries commands or a change of configuration.
+    /// Whether the entry carries commands or a configuration change.
     pub kind: EntryKind,
     /// The data; empty for a new leader's first entry.
     pub data: Vec<u8>,
@@ -76,7 +76,7 @@ impl LogEntry {
         self
     }
 
-    /// Errors if the entry's data or position differs from what its leader wrote. An entry without a checksum passes.
+    /// Fails if the entry's data or position differs from what its leader wrote. An entry without a checksum passes.
     pub fn verify(&self, shard: ShardId) -> Result<(), DecodeError> {
         let Some(reported) = self.checksum else { return Ok(()) };
         match entry_checksum(shard, (self.index, self.term), self.kind, &self.data) == reported {
@@ -108,13 +108,13 @@ pub fn entry_checksum(
     hasher.finalize()
 }
 
-/// What an entry carries.
+/// The type of a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum EntryKind {
     /// Commands.
     Normal = 0,
-    /// A configuration change in Raft's first form; never proposed here.
+    /// A configuration change in the V1 format of raft-rs; never proposed.
     ConfChange = 1,
     /// A (joint) configuration change.
     ConfChangeV2 = 2,
@@ -146,7 +146,7 @@ pub struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// Reads one encoded command. Errors on bytes missing or left over; the body is not decoded.
+    /// Reads one encoded command. Fails on missing or trailing bytes; the body is not decoded.
     pub fn decode(bytes: &'a [u8]) -> Result<Command<'a>, DecodeError> {
         let mut reader = Reader::new(bytes);
         let command = Command::read(&mut reader)?;
@@ -333,7 +333,7 @@ pub fn proposal_time_ns(data: &[u8]) -> Option<u64> {
     is_entry.then(|| u64::from_be_bytes(time.try_into().expect("eight bytes")))
 }
 
-/// What a replica stores about itself besides the hard state; differs between replicas.
+/// A replica's local Raft state besides the hard state; differs between replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LocalState {
     /// Index of the last entry before the log's start.
@@ -411,7 +411,7 @@ pub fn raft_entry_key(shard: ShardId, index: u64) -> Vec<u8> {
     key(shard, KIND_ENTRY, index)
 }
 
-/// The range (first key, end) of all rows of a shard in the family.
+/// The range (first key, end) of a shard's rows in the `raft` column family.
 pub fn raft_shard_range(shard: ShardId) -> (Vec<u8>, Vec<u8>) {
     (key(shard, KIND_HARD_STATE, 0), key(shard, KIND_ENTRY + 1, 0))
 }
@@ -426,7 +426,7 @@ pub fn encode_hard_state(state: &HardState) -> Vec<u8> {
     encode_numbers([state.term, state.vote, state.commit])
 }
 
-/// Reads the hard state's row. Errors on an unknown version or a wrong length.
+/// Reads the hard state's row. Fails on an unknown version or a wrong length.
 pub fn decode_hard_state(value: &[u8]) -> Result<HardState, DecodeError> {
     let mut reader = Reader::versioned(value, ROW_VERSION, "raft hard state version")?;
     let state = HardState {
@@ -452,7 +452,7 @@ pub fn encode_raft_entry(entry: &LogEntry) -> Vec<u8> {
     out
 }
 
-/// Reads an entry's row. Errors on an unknown version or kind, or a value that is too short. The checksum is verified
+/// Reads an entry's row. Fails on an unknown version or kind, or a value that is too short. The checksum is verified
 /// before the entry is applied.
 pub fn decode_raft_entry(index: u64, value: &[u8]) -> Result<LogEntry, DecodeError> {
     let has_checksum = value.first() == Some(&ROW_VERSION_CHECKED);

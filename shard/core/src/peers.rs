@@ -51,14 +51,14 @@ struct Peer {
     boot_counter: Option<u64>,
     /// The local quiesced replicas that rely on the peer's pings.
     dependents: BTreeSet<ShardId>,
-    /// It sent a message as a member of a shard since the last round of pings.
+    /// The peer sent a message as a shard member since the last round of pings.
     has_traffic: bool,
     is_reply_due: bool,
     /// The peer became unresponsive or live, restarted, or became eligible to lead. Its dependents must be checked.
     has_changed: bool,
 }
 
-/// What this node knows of the liveness of other nodes.
+/// Liveness tracker for other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     peers: BTreeMap<NodeId, Peer>,

@@ -42,9 +42,9 @@ pub use crate::view::QueryError;
 /// An entity as a reader sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entity {
-    /// Its key.
+    /// The entity's key.
     pub key: String,
-    /// Its value.
+    /// The entity's value.
     pub value: Vec<u8>,
     /// Height of the block that last changed it.
     pub version: u64,
@@ -180,7 +180,7 @@ fn vault_with_blocks_after(
     Ok(found)
 }
 
-/// The height to read at: the requested one, or the tip. Errors if the requested one is not kept.
+/// The height to read at: the requested one, or the tip. Fails if the requested one is not kept.
 pub fn read_height(row: &VaultRow, at_height: Option<u64>) -> Result<u64, QueryError> {
     let (floor, tip) = (row.history_floor, row.height);
     match at_height {

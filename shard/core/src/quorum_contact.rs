@@ -91,12 +91,12 @@ impl QuorumContact {
     }
 }
 
-/// What a consumer of a replica's state may claim.
+/// The state of quorum contact, as seen by a consumer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ContactState {
-    /// The replica is current; a heartbeat may say so.
+    /// The replica is current, so the consumer may send heartbeats.
     Fresh,
-    /// Nothing is known, as during an election. Heartbeats are withheld.
+    /// Contact is not confirmed, as during an election. Heartbeats are withheld.
     Unconfirmed,
     /// Probes have failed for longer than an election takes. The consumer must turn to another replica.
     Lost,

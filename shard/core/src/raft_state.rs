@@ -33,6 +33,6 @@ pub struct ConfState {
 pub struct Replica {
     /// The replica ID.
     pub replica_id: ReplicaId,
-    /// Its node.
+    /// The node that hosts the replica.
     pub node: NodeId,
 }

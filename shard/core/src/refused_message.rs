@@ -11,7 +11,7 @@ pub enum MessageFault {
     /// The replica named as its sender lives on another node, or follows a different leader in that term.
     #[error("sender does not match the claimed replica or leader")]
     Sender,
-    /// Its sender is not in the replica table, and only members may send this message.
+    /// The sender is not in the replica table, and only members may send this message.
     #[error("sender is not a member of the shard")]
     UnknownPeer,
     /// Replicas never send such a message.

@@ -331,7 +331,7 @@ impl RaftReplica {
         false
     }
 
-    /// True if a read waits for a ReadIndex request, for its answer, or for the state machine.
+    /// True if a read waits for a ReadIndex request, for its response, or for the state machine.
     fn has_reads(&self) -> bool {
         !self.reads.is_empty() || self.round.is_some() || !self.confirmed.is_empty()
     }
@@ -382,7 +382,7 @@ impl RaftReplica {
         }
         // A leader's messages promise nothing about this node's disk; all others wait below (trap 2).
         self.send(ready.take_messages(), effects);
-        // Never beyond what is durable here: a leader also applies only after its own sync (trap 5).
+        // Never beyond what is durable locally: even a leader applies only after its own sync (trap 5).
         let committed = ready.take_committed_entries();
         let from_raft = |entry| from_raft_entry(self.shard, entry);
         let entries: Vec<LogEntry> = ready.take_entries().into_iter().map(from_raft).collect();

@@ -273,9 +273,9 @@ fn tree_key(vault: VaultRef, id: u64, rest: &[u64]) -> Vec<u8> {
 /// The position of a node in a block log, as in its row's key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LogNodeRow {
-    /// Its level; at least 1 in rows.
+    /// The node's level; at least 1 in rows.
     pub level: u8,
-    /// Its index in the level.
+    /// The node's index within its level.
     pub index: u64,
 }
 
@@ -305,7 +305,7 @@ pub fn encode_checkpoint(note: &[u8]) -> Vec<u8> {
     [&[CHECKPOINT_VERSION], note].concat()
 }
 
-/// The signed checkpoint in a row's value. Errors on an unknown version.
+/// The signed checkpoint in a row's value. Fails on an unknown version.
 pub fn decode_checkpoint(value: &[u8]) -> Result<&[u8], DecodeError> {
     Reader::versioned(value, CHECKPOINT_VERSION, "checkpoint version")?;
     Ok(&value[1..])
@@ -324,7 +324,7 @@ pub fn encode_body(transactions: &[Vec<u8>]) -> Vec<u8> {
     out
 }
 
-/// The encoded transactions of a body. Errors on an unknown version or an invalid length.
+/// The encoded transactions of a body. Fails on an unknown version or an invalid length.
 pub fn decode_body(body: &[u8]) -> Result<Vec<&[u8]>, DecodeError> {
     let mut reader = Reader::versioned(body, BODY_VERSION, "body version")?;
     let count = reader.u32("transactions")? as usize;
@@ -348,9 +348,9 @@ pub struct SessionRow {
     pub tx_id: TxId,
     /// The block it is in.
     pub height: u64,
-    /// Its index in the block, from 0.
+    /// Zero-based index of the transaction in its block.
     pub tx_index: u32,
-    /// Its number in the client's sequence.
+    /// The transaction's sequence number.
     pub sequence: u64,
 }
 

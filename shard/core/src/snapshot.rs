@@ -83,7 +83,7 @@ pub struct SnapshotManifest {
     pub sender: Replica,
     /// The shard's row at the snapshot: applied index and term, configuration, replica table.
     pub row: ShardRow,
-    /// Its files, by family and key.
+    /// The snapshot's files, ordered by column family and key.
     pub files: Vec<SnapshotFile>,
 }
 

@@ -96,7 +96,7 @@ pub(crate) fn superseded_by(body: &[u8]) -> Result<Vec<(StateKey, u32)>, ReadFau
     Ok(pairs.collect())
 }
 
-/// What an operation did to its keys.
+/// The effect of an operation on its keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Effect {
     None,

@@ -38,7 +38,7 @@ pub struct ConditionFailure {
     pub key: String,
     /// The entity's version at that moment, after earlier operations of the transaction; `None` if absent.
     pub current_version: Option<u64>,
-    /// Its value, if it is present and at most `CONDITION_VALUE_BYTES_MAX` long.
+    /// The entity's value, if it is present and at most `CONDITION_VALUE_BYTES_MAX` long.
     pub current_value: Option<Vec<u8>>,
 }
 

@@ -39,7 +39,7 @@ impl Applier {
     }
 
     /// Proves a list of the tip's state, or the next page of one that was proved at the same tip, with its values.
-    /// `None` if the key to continue from does not exist. Errors like [`Applier::prove`].
+    /// `None` if the key to continue from does not exist. Fails like [`Applier::prove`].
     pub fn prove_list(
         &mut self,
         vault: VaultRef,

@@ -152,10 +152,10 @@ pub struct CommittedWrite {
 /// Why a signed checkpoint is rejected. The same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckpointRefusal {
-    /// It is not a signed note with a checkpoint.
+    /// The note is not a signed checkpoint.
     Malformed,
-    /// It belongs to another vault, or another log epoch of this one.
+    /// The checkpoint belongs to another vault, or to another log epoch of this one.
     OtherLog,
-    /// It covers no block, or more than the vault has.
+    /// The checkpoint covers no block, or more blocks than the vault has.
     BeyondTip,
 }

@@ -17,13 +17,13 @@ use ledger_proof::ReadFault;
 pub struct StoredBlock {
     /// The header.
     pub header: BlockHeader,
-    /// Its canonical bytes.
+    /// The header's canonical encoding.
     pub header_bytes: [u8; HEADER_LEN],
     /// The transactions with their canonical bytes, in order.
     pub transactions: Vec<(Transaction, Vec<u8>)>,
 }
 
-/// A block's header and its canonical bytes. Errors if the height is beyond the tip.
+/// A block's header and its canonical bytes. Fails if the height is beyond the tip.
 pub fn block_header(
     view: &dyn StateView,
     vault: VaultRef,
@@ -34,7 +34,7 @@ pub fn block_header(
     header(view, vault, height)
 }
 
-/// A block with its transactions. Errors if the height is beyond the tip or its body is deleted.
+/// A block with its transactions. Fails if the height is beyond the tip or its body is deleted.
 pub fn block(
     view: &dyn StateView,
     vault: VaultRef,
@@ -90,7 +90,7 @@ pub fn consistency(
     Ok(block_log::consistency_path(old_size, new_size, &StoredLog { view, vault })?)
 }
 
-/// The hashes of a tile of the block log, 32 bytes each. Errors if the tile is incomplete.
+/// The hashes of a tile of the block log, 32 bytes each. Fails if the tile is incomplete.
 pub fn log_hashes(
     view: &dyn StateView,
     vault: VaultRef,
@@ -101,7 +101,7 @@ pub fn log_hashes(
     hashes.map_err(|error| tile_error(error, &row))
 }
 
-/// The canonical headers whose hashes are in a tile of level 0, as a bundle of log entries. Errors if the tile is
+/// The canonical headers whose hashes are in a tile of level 0, as a bundle of log entries. Fails if the tile is
 /// incomplete.
 pub fn log_entries(
     view: &dyn StateView,

@@ -12,7 +12,7 @@ use super::list::{
 use super::{Entity, QueryError, Relationship};
 use crate::view::StateView;
 
-/// What is read of a vault.
+/// Parameters of a content read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ContentQuery {
     /// The vault.

@@ -33,7 +33,7 @@ pub struct PastTree {
 }
 
 impl PastTree {
-    /// Opens the tree of a height, which may be the tip. Errors if the vault is unknown, the height is not
+    /// Opens the tree of a height, which may be the tip. Fails if the vault is unknown, the height is not
     /// available, or more than `keys_max` keys changed between it and the nearest anchor (a block counts as at
     /// least one).
     pub fn open(
@@ -69,7 +69,7 @@ impl PastTree {
         }
     }
 
-    /// Proves what the state held for `keys`. Errors like [`PastTree::open`], and if a size is not one that the block
+    /// Proves what the state held for `keys`. Fails like [`PastTree::open`], and if a size is not one that the block
     /// log had since this block.
     pub fn prove(
         &mut self,
@@ -80,7 +80,7 @@ impl PastTree {
         self.on_tree(view, |state, tree| state.prove(tree, keys, sizes))
     }
 
-    /// Proves a list, or a page of it, with its values. `None` if the key to continue from did not exist. Errors like
+    /// Proves a list, or a page of it, with its values. `None` if the key to continue from did not exist. Fails like
     /// [`PastTree::prove`].
     pub fn prove_list(
         &mut self,

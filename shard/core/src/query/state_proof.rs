@@ -22,7 +22,7 @@ use crate::view::{Family, StateView};
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct StateProof {
     pub height: u64,
-    /// Its canonical header.
+    /// The block's canonical header.
     pub header: [u8; HEADER_LEN],
     /// Size of the block log that the paths lead to; more than `height`.
     pub log_size: u64,
@@ -93,7 +93,7 @@ pub(crate) struct StateAt<'a> {
 }
 
 impl<'a> StateAt<'a> {
-    /// Header, inclusion and consistency. Errors if a size is not one that the block log had since this block.
+    /// Header, inclusion and consistency. Fails if a size is not one that the block log had since this block.
     pub(crate) fn in_log(&self, sizes: LogSizes) -> Result<StateProof, QueryError> {
         let StateAt { view, vault, row, height } = *self;
         let log_size = sizes.log_size.unwrap_or(row.log_size);

@@ -11,9 +11,9 @@ use crate::effects::{Effects, Refusal, Reply, StoppedReplica};
 /// Why a replica is shutting down. While its outstanding I/O drains, it accepts no messages or requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Closing {
-    /// Its state was replaced, or could not be: it starts again from its rows.
+    /// The replica restarts from its rows, after its state was replaced or the replacement failed.
     Reopen,
-    /// It was removed from its shard, and its rows will be deleted. It sends nothing any more.
+    /// The replica was removed from its shard, and its rows will be deleted. It sends no more messages.
     Stop,
 }
 

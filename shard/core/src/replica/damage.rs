@@ -34,11 +34,11 @@ const DOUBLINGS_MAX: u32 = 6;
 /// The status of a corrupt replica's state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Machine {
-    /// It applies entries as long as it can: some rows cannot be read, but no entry has needed them yet.
+    /// Still applying entries: some rows are unreadable, but no entry has needed them yet.
     Runs,
-    /// It gets no more entries, and stops once this one is applied.
+    /// Draining: it gets no more entries, and stops once this index is applied.
     Stopping(u64),
-    /// It could not apply an entry.
+    /// Stopped, because an entry failed to apply or the state is being replaced.
     Stopped,
 }
 

@@ -8,7 +8,7 @@ use super::storage::WantedRange;
 use crate::effects::{Effects, FetchLog, TruncateLog};
 use crate::entry::LogEntry;
 
-/// Most bytes that one fetch returns.
+/// Maximum number of bytes that one fetch returns.
 const FETCH_BYTES_MAX: u64 = 1 << 20;
 
 impl RaftReplica {

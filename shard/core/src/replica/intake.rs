@@ -122,7 +122,7 @@ impl RaftReplica {
         if leads && self.doubt.is_deaf_to(decoded.term, self.config.election_ticks) {
             return Ok(None);
         }
-        // Messages of an earlier term are only answered.
+        // A message of an earlier term only gets a response; its entries are not appended.
         if kind == MessageType::MsgAppend && decoded.term >= self.raw.raft.term {
             self.check_entries(&decoded)?;
         }
@@ -211,7 +211,7 @@ fn follow_each_other(message: &Message) -> bool {
     indexes.all(|(entry, index)| entry.index == index && entry.term != 0) && terms.is_sorted()
 }
 
-/// Errors if an entry differs from what its leader wrote, or could not be applied once it is committed.
+/// Fails if an entry differs from what its leader wrote, or could not be applied once it is committed.
 fn check_entry(
     shard: ShardId,
     entry: &eraftpb::Entry,

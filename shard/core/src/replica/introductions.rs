@@ -139,7 +139,7 @@ impl RaftReplica {
         let (word, numbers) = message.payload.split_at(message.payload.len().min(2));
         let fault = match self.table.get(&message.from.0) {
             Some(node) if *node != from => Some(MessageFault::Sender),
-            // A removed replica asks until it is destroyed.
+            // A removed replica keeps sending wake requests until it is destroyed.
             None if word == WAKE_REQUEST => None,
             None => Some(MessageFault::UnknownPeer),
             Some(_) => match (word, numbers.as_chunks::<8>()) {

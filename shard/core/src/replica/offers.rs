@@ -143,7 +143,7 @@ impl Offers {
         let offer = self.offers.entry(to).or_insert(Offer::Wanted);
         let mut files = match mem::replace(offer, Offer::Wanted) {
             Offer::Ready(files) => files,
-            // Raft asks again only after it has given up the previous one.
+            // Raft requests a snapshot again only after it has abandoned the previous one.
             Offer::Sent { files, .. } => files,
             // The member again needs truncated entries, or its state is corrupt.
             Offer::Following { .. } => return None,

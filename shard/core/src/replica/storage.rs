@@ -76,7 +76,7 @@ impl Storage for LogStorage {
     }
 }
 
-/// Why entries are not available at once.
+/// Why entries are not available from the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Miss {
     /// They are before the log's first entry.

@@ -13,7 +13,7 @@ use super::{Family, prefix_end};
 use crate::raft_state::{ConfState, Replica};
 use crate::view::{QueryError, StateView};
 
-/// Version of every value in the family, except vault rows with additional fields.
+/// Version of every value in the column family, except vault rows with additional fields.
 const VERSION: u8 = 1;
 /// Version of a vault row that ends with the deletion time.
 const VERSION_ENDED: u8 = 2;
@@ -384,7 +384,7 @@ pub enum OwnedState {
 pub struct OwnedRow {
     /// The epoch in which the shard owns the vault, or from which it no longer does.
     pub owner_epoch: OwnerEpoch,
-    /// Whether it still owns it.
+    /// Whether the shard still owns the vault.
     pub state: OwnedState,
 }
 

@@ -58,7 +58,7 @@ pub enum InvalidCommand {
     Identity,
 }
 
-/// Errors unless a number is in its range.
+/// Fails unless a number is in its range.
 pub(super) fn check_range(
     field: &'static str,
     number: u64,

@@ -124,7 +124,7 @@ impl MetadataCommand for CreateNamespaceAs {
 pub struct RenameNamespace {
     /// The namespace.
     pub namespace: NamespaceId,
-    /// Its new name, unique in the cluster.
+    /// The new name, unique in the cluster.
     pub name: String,
 }
 

@@ -34,7 +34,7 @@ pub struct RegisterNode {
     pub store_id: StoreId,
     /// The public half of its Ed25519 key.
     pub public_key: [u8; 32],
-    /// Its network address, `host:port`.
+    /// The node's network address, `host:port`.
     pub address: String,
     /// Its failure zone; empty if none is configured.
     pub zone: String,

@@ -19,7 +19,7 @@ fn leader(voters: &[u64], learners: &[u64]) -> RaftReplica {
     replica
 }
 
-/// Commits a change as if it were in the log. Errors if the leader does not propose it.
+/// Commits a change as if it were in the log. Fails if the leader does not propose it.
 fn commit(replica: &mut RaftReplica, epoch: u64, change: &MemberChange) -> Result<ConfState, ()> {
     let proposed = replica.conf_change(epoch, change).ok_or(())?;
     let data = proposed.encode_to_vec();
