@@ -112,9 +112,9 @@ impl MetadataCommand for BootstrapCluster {
         let replication_factor = reader.u8("replication factor")?;
         let data_shards = reader.u32("data shards")?;
         let domain = reader.text_u16("domain", NAME_BYTES_MAX)?.to_owned();
-        let count = usize::from(reader.u8("founder count")?);
+        let count = usize::from(reader.u8("member count")?);
         let limits = (FOUNDERS_MAX, FOUNDER_LEN_MIN);
-        let founders = reader.list("founder count", count, limits, Founder::read)?;
+        let founders = reader.list("member count", count, limits, Founder::read)?;
         let threshold = read_threshold(reader)?;
         Ok(BootstrapCluster {
             cluster,

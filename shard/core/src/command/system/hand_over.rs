@@ -84,7 +84,7 @@ impl HandOverEntity {
 }
 
 impl SystemEntity for HandOverEntity {
-    const KIND: &'static str = "hand-over entity";
+    const KIND: &'static str = "ownership transfer entity";
 
     #[expect(clippy::expect_used, reason = "`check` or decoding has limited the count")]
     fn write(&self, writer: &mut Writer<'_>) {
@@ -107,7 +107,7 @@ impl SystemEntity for HandOverEntity {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<HandOverEntity, DecodeError> {
-        let id = reader.u64("hand-over")?;
+        let id = reader.u64("transfer ID")?;
         let source = ShardId(reader.u64("source")?);
         let target = ShardId(reader.u64("target")?);
         let vaults = read_list(reader, "vaults", (HAND_OVER_VAULTS_MAX, VAULT_LEN), |reader| {
@@ -239,7 +239,7 @@ impl MetadataCommand for BeginHandOver {
         let vaults = vaults.collect::<Result<_, _>>()?;
         let counter = sequence_key(HAND_OVER_SEQUENCE);
         let id = draft.get::<SequenceEntity>(&counter)?.map_or(1, |counter| counter.next);
-        draft.put(counter, &SequenceEntity { next: increment(id, "hand-over ID")? });
+        draft.put(counter, &SequenceEntity { next: increment(id, "transfer ID")? });
         let decision = HandOverDecision::Open;
         let record = HandOverEntity { id, source, target, vaults, decision };
         draft.put(hand_over_key(source), &record);
@@ -321,7 +321,7 @@ impl MetadataCommand for DecideHandOver {
 
     fn read(reader: &mut Reader<'_>) -> Result<DecideHandOver, DecodeError> {
         let source = ShardId(reader.u64("source")?);
-        let id = reader.u64("hand-over")?;
+        let id = reader.u64("transfer ID")?;
         let released = match reader.flag("has tips")? {
             true => Some(read_tips(reader)?),
             false => None,
