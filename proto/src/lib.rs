@@ -1,8 +1,8 @@
 //! The wire protocol: messages and services generated from the `.proto` files of this crate, and the conversions
 //! between them and domain types.
 //!
-//! Generated types stay here: other crates convert at their boundary and pass on domain types. Must never hold policy,
-//! do I/O, or refer to anything in the node.
+//! Other crates convert generated types at their boundary and pass on domain types. This crate contains no policy, does
+//! no I/O and does not depend on the node.
 
 pub mod convert;
 pub mod message_sums;
@@ -23,7 +23,7 @@ pub mod v1 {
     tonic::include_proto!("ledger.v1");
 }
 
-/// The package `ledger.internal.v1` for node-to-node calls; other callers are refused.
+/// The package `ledger.internal.v1` for node-to-node calls; other callers are rejected.
 #[allow(
     missing_docs,
     unreachable_pub,

@@ -1,7 +1,7 @@
 //! Checksums of the messages that nodes send each other outside of Raft, including forwarded client requests.
 //!
-//! Owns their format: an additional last field, a `fixed32` with the highest possible number, which no message of ours
-//! has. It contains the CRC-32 of everything before it, including the five bytes before the message. Decoders skip it.
+//! The checksum is appended as a `fixed32` field with the highest possible number, which none of our messages uses. It
+//! contains the CRC-32 of everything before it, including the five-byte gRPC frame header. Decoders skip it.
 //!
 //! The checksum of bytes that end with their own checksum is a constant, so a receiver need not parse the field.
 
@@ -44,7 +44,7 @@ pub fn with_checksums(messages: &[u8]) -> Option<Bytes> {
 pub struct ChecksumCheck(Hasher);
 
 impl ChecksumCheck {
-    /// Adds the next received bytes of a message, starting with the bytes in front of it.
+    /// Adds the next received bytes of a message, starting with its frame header.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_decoded_with_its_checksum_and_every_changed_bit_is_noticed() {
+    fn checksum_is_skipped_by_decoder_and_detects_every_bit_flip() {
         let sent = with_checksums(&framed(&read("a key").encode_to_vec())).unwrap();
         assert!(fits(&sent));
         assert_eq!(v1::ReadRequest::decode(&sent[HEAD_BYTES..]), Ok(read("a key")));
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_travel_together_have_a_checksum_each() {
+    fn checksum_is_added_to_each_message() {
         let messages = [read("one"), read(""), read("three")].map(|one| one.encode_to_vec());
         let summed =
             with_checksums(&messages.iter().flat_map(|one| framed(one)).collect::<Vec<_>>());
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checksum_is_no_element_of_its_message() {
+    fn checksum_does_not_count_as_element() {
         let keys = vec!["key".to_owned(); REQUEST_ELEMENTS_MAX];
         let largest = v1::BatchReadRequest { keys, ..Default::default() }.encode_to_vec();
         let summed = with_checksums(&framed(&largest)).unwrap();

@@ -1,16 +1,14 @@
-//! The methods of the protocol: the table of their rules, and the codec of their messages.
+//! The method table of the protocol, and a protobuf codec with bounded memory use.
 //!
-//! Owns what the `.proto` files do not say. Of a method: where its requests are executed, whether they can be repeated,
-//! and what their caller must be allowed to do. Clients route and retry by that, and nodes take the labels of their
-//! metrics from it. Of a message: how many elements of it are decoded, as two bytes on the wire can become hundreds in
-//! memory. Everything else is generated from the files (`build/`). A method without a row in the table does not
-//! compile.
+//! The table records what the `.proto` files cannot express: where a method is executed, whether it is idempotent, and
+//! which permission it needs. Clients use it for routing and retries, and nodes for metric labels. Everything else is
+//! generated from the files (`build/`). A method without a row in the table does not compile.
 //!
+//! The codec limits the number of elements in a message, because two bytes on the wire can become hundreds in memory.
 //! An element is anything that a message can contain in any number: an entry of a list or a map, a nested message, a
 //! repeated occurrence of a field, and an unknown field. Fields with a single value are part of their message, so the
-//! number of elements and the length of the message together limit what is decoded. Must never decode a message with
-//! more elements than its type allows, allocate while it counts, or refuse an encoding that the decoder accepts, except
-//! groups.
+//! element count and the message length together bound the decoded size. Counting happens before decoding and does not
+//! allocate. It accepts every encoding that the decoder accepts, except groups.
 //!
 //! The same pass finds unknown fields. Public requests with one are rejected, unlike in plain protobuf: a node that
 //! skipped a newer client's expiry or condition would report success for a different write.
@@ -34,17 +32,17 @@ use crate::message_sums::FIELD_NUMBER;
 /// Approximate memory that an element takes besides its bytes on the wire: its slot in a list, and the allocator's
 /// overhead for its strings.
 const ELEMENT_BYTES: usize = 128;
-/// Most elements in a decoded answer. No honest one has more: the size of a page is limited in bytes, and its smallest
-/// element takes four.
+/// Maximum number of elements in a decoded response. A valid one cannot have more: a page is limited in bytes, and its
+/// smallest element takes four.
 const ANSWER_ELEMENTS_MAX: usize = PAGE_BYTES_MAX / 4;
-/// Deepest nesting that is followed, including the outermost message. None of our messages is nearly as deep.
+/// Maximum nesting depth, including the outermost message. None of our messages is nearly as deep.
 const DEPTH_MAX: usize = 32;
 /// Bits of a wire type in a field's key.
 const WIRE_TYPE_BITS: u32 = 3;
 
 /// The node that executes a request. Every other node forwards it there, except for [`Destination::Receiver`].
 ///
-/// Clients choose a node by it. Nodes do not read it: their handlers must do the same.
+/// Clients use it to choose a node. Nodes do not read it, so their handlers must be kept consistent with it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Destination {
     /// The node that received it, from its own state or its copy of the metadata.
@@ -59,14 +57,14 @@ pub enum Destination {
     SystemLeader,
 }
 
-/// What a request changes, as far as repeating it is concerned.
+/// The side effects of a request, which determine whether it can be retried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// It changes no replicated data.
+    /// Changes no replicated data.
     Reads,
-    /// It writes, and the cluster executes it once however often it is sent.
+    /// An idempotent write: it takes effect once, however often it is sent.
     WritesOnce,
-    /// It writes, and a repeated request would write again.
+    /// A non-idempotent write: a retry would write again.
     WritesEachTime,
 }
 
@@ -77,16 +75,16 @@ pub struct Rpc {
     pub path: &'static str,
     /// Where its requests are executed.
     pub destination: Destination,
-    /// What they change.
+    /// The side effects of its requests.
     pub effect: Effect,
-    /// The client sends any number of requests.
+    /// True for client streaming.
     pub has_request_stream: bool,
-    /// The server sends any number of answers.
+    /// True for server streaming.
     pub has_answer_stream: bool,
-    /// What its caller must be allowed to do if the cluster is closed.
+    /// The permission that the caller needs while authorization is enabled.
     pub permission: Permission,
-    /// Its requests may name a namespace or a vault, for which the permission is needed. Otherwise it is needed for the
-    /// whole cluster.
+    /// True if requests may specify a namespace or vault, which is then the scope of the permission. Otherwise the
+    /// permission is needed for the whole cluster.
     pub names_vault: bool,
 }
 
@@ -97,7 +95,7 @@ impl Rpc {
     }
 }
 
-/// A method of the public API that takes `Q` and answers with `R`.
+/// A method of the public API with request type `Q` and response type `R`.
 #[derive(Debug)]
 pub struct Method<Q, R> {
     rpc: Rpc,
@@ -128,9 +126,9 @@ impl<Q: BoundedMessage, R: BoundedMessage> Method<Q, R> {
     }
 }
 
-/// A request, with the part of the data for which its caller needs the permission.
+/// A request with an access scope, for which its caller needs the method's permission.
 pub trait ScopedRequest {
-    /// The vault that it names, or the namespace if it names no vault.
+    /// Returns the request's vault, or its namespace if it has no vault.
     fn access_scope(&self) -> AccessScope;
 }
 
@@ -141,7 +139,7 @@ impl ScopedRequest for crate::v1::ImportBegin {
     }
 }
 
-/// What the IDs of a request name. Malformed ones, which the handler refuses, stand for everything.
+/// Returns the scope of a request's IDs. Malformed IDs, which the handler rejects, map to the whole cluster.
 fn scope_of(
     namespace: Option<crate::v1::NamespaceId>,
     vault: Option<crate::v1::VaultId>,
@@ -149,7 +147,7 @@ fn scope_of(
     access_scope(namespace, vault).unwrap_or(AccessScope::Cluster)
 }
 
-/// The method with this HTTP path; `None` if it is none of ours.
+/// Returns the method with this HTTP path; `None` if it is unknown.
 pub fn find(path: &str) -> Option<&'static Rpc> {
     ALL.binary_search_by(|rpc| rpc.path.cmp(path)).ok().map(|index| &ALL[index])
 }
@@ -167,7 +165,7 @@ thread_local! {
 
 static REFUSED_MESSAGES: AtomicU64 = AtomicU64::new(0);
 
-/// Number of messages that this process refused because they had too many elements.
+/// Number of messages that this process rejected because they had too many elements.
 pub fn refused_messages() -> u64 {
     REFUSED_MESSAGES.load(Ordering::Relaxed)
 }
@@ -207,8 +205,7 @@ where
     }
 }
 
-/// Sends bytes that already are an encoded message, and decodes `U`. A request that is repeated or forwarded is then
-/// encoded once.
+/// Sends already encoded messages and decodes `U`, so that a retried or forwarded request is encoded only once.
 #[derive(Debug)]
 pub struct EncodedCodec<U>(PhantomData<U>);
 
@@ -264,7 +261,7 @@ impl<U: BoundedMessage> Decoder for BoundedDecoder<U> {
                 REFUSED_MESSAGES.fetch_add(1, Ordering::Relaxed);
                 return Err(Status::invalid_argument(format!("{TOO_MANY_ELEMENTS}{refused}")));
             }
-            Ok(_) => return Err(Status::internal("the message came in pieces")),
+            Ok(_) => return Err(Status::internal("the message buffer is not contiguous")),
             Err(refused) => return Err(Status::internal(refused.to_string())),
         };
         let decoded = U::decode(message).map_err(|error| Status::internal(error.to_string()))?;
@@ -299,7 +296,7 @@ pub(crate) enum FieldContent {
     Message(&'static Shape),
 }
 
-/// A Raft message as nodes send it in a frame. Its own library decodes it, and none of our `.proto` files defines it.
+/// The shape of a Raft message in a frame. The Raft library decodes it, and none of our `.proto` files defines it.
 pub static RAFT_MESSAGE: Shape = {
     use FieldContent::{Message, One, Varints};
     static ENTRY: Shape =
@@ -332,11 +329,11 @@ pub static RAFT_MESSAGE: Shape = {
     )
 };
 
-/// A request or an answer, with its shape and its element limit.
+/// A request or response with its shape and element limit.
 pub trait BoundedMessage: Message + Default + 'static {
     /// Its fields.
     const SHAPE: &'static Shape;
-    /// Most elements that are decoded.
+    /// Maximum number of elements to decode.
     const ELEMENTS_MAX: usize;
     /// True for requests of the public API. Responses and messages between nodes skip unknown fields.
     const REJECTS_UNKNOWN_FIELDS: bool;
@@ -349,7 +346,7 @@ pub enum ElementError {
     #[error("the message has more than {max} elements")]
     TooMany { max: usize },
     /// It contains a group, which does not exist in proto3. The group and everything after it was not counted.
-    #[error("the message has a group")]
+    #[error("the message contains an unsupported protobuf group")]
     Group,
     /// It is malformed; the decoder cannot get further than the count did.
     #[error("the message is malformed")]
@@ -503,7 +500,7 @@ table! {
     VERIFIED_LIST: VaultLeader, Reads, Read;
     GET_RECEIPT: VaultLeader, Reads, Read;
     GET_CHECKPOINT: VaultLeader, Reads, Verify;
-    /// Between two given sizes, any replica answers as well.
+    /// With both sizes given, any replica can serve it too.
     GET_CONSISTENCY_PROOF: VaultLeader, Reads, Verify;
     GET_TRUST_BUNDLE: SystemLeader, Reads, Anyone;
     WATCH_CHANGES: AnyReplica, Reads, Read;
@@ -527,7 +524,7 @@ table! {
     LIST_VAULTS: Receiver, Reads, AnyRoleInScope;
     CHECK_INTEGRITY: AnyReplica, Reads, Maintain;
     RECOVER_VAULT: Receiver, Reads, Maintain;
-    /// It writes a file on the node's disk, which can be written again.
+    /// Writes only a local file, which is safe to repeat.
     CREATE_SNAPSHOT: AnyReplica, Reads, Maintain;
     FORCE_GC: VaultLeader, WritesOnce, Maintain;
     GET_CLUSTER_INFO: Receiver, Reads, AnyRole;
@@ -538,13 +535,13 @@ table! {
     GET_ORGANIZATION: Receiver, Reads, AnyRole;
     LIST_ORGANIZATIONS: Receiver, Reads, AnyRoleInScope;
     DELETE_ORGANIZATION: SystemLeader, WritesOnce, Administer;
-    /// A repeated one could undo a later change.
+    /// A retry could undo a later change.
     UPDATE_ORGANIZATION: SystemLeader, WritesEachTime, Administer;
     VAULT_SERVICE_CREATE_VAULT: SystemLeader, WritesEachTime, Administer;
     VAULT_SERVICE_DELETE_VAULT: SystemLeader, WritesOnce, Administer;
     VAULT_SERVICE_GET_VAULT: AnyReplica, Reads, AnyRoleInScope;
     VAULT_SERVICE_LIST_VAULTS: Receiver, Reads, AnyRoleInScope;
-    /// A repeated one could undo a later change.
+    /// A retry could undo a later change.
     UPDATE_VAULT: VaultLeader, WritesEachTime, Administer;
 
     // SystemDiscoveryService, HealthService
@@ -580,14 +577,14 @@ table! {
     REMOVE_GRANT: SystemLeader, WritesOnce, Administer;
     SET_ACCESS_MODE: SystemLeader, WritesOnce, Administer;
 
-    // Refused: the cluster does the same by other means.
+    // Not offered: the cluster provides these functions in other ways.
     JOIN_CLUSTER: Receiver, Reads, Anyone;
     LEAVE_CLUSTER: Receiver, Reads, Anyone;
     SIMULATE_DIVERGENCE: Receiver, Reads, Anyone;
     ANNOUNCE_PEER: Receiver, Reads, Anyone;
 
-    /// All methods of `ledger.internal.v1`: the calling node chooses the receiver and decides about repeating. Nodes prove
-    /// who they are.
+    /// All methods of `ledger.internal.v1`. The calling node authenticates itself, chooses the receiver and decides
+    /// whether to retry.
     BETWEEN_NODES: Receiver, WritesEachTime, Member;
 }
 

@@ -343,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn path_goes_through_lists() {
+    fn error_field_path_includes_list_indexes() {
         let error = ConvertError::from(InvalidInput::Empty { field: "key" })
             .of_item("operations", 3)
             .of_item("operations", 1);
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn vault_left_out_is_the_namespace_itself() {
+    fn vault_defaults_to_zero_when_omitted() {
         let namespace_id = Some(v1::NamespaceId { id: 7 });
         let vault_id = Some(v1::VaultId { id: 3 });
         assert_eq!(vault_ref(namespace_id, None), Ok(VaultRef::new(7, 0)));
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn negative_ids_are_refused() {
+    fn negative_ids_are_rejected() {
         let namespace_id = Some(v1::NamespaceId { id: i64::MIN });
         let error = ConvertError::Negative { field: "namespace_id", value: i64::MIN };
         assert_eq!(vault_ref(namespace_id, None), Err(error));
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn directory_is_read_only_and_takes_no_vaults() {
+    fn system_namespace_is_read_only_and_takes_no_vaults() {
         let system = Some(v1::NamespaceId { id: 0 });
         assert_eq!(vault_ref(system, None), Ok(VaultRef::SYSTEM));
         let error = writable_vault_ref(system, Some(v1::VaultId { id: 5 })).unwrap_err();
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn client_has_a_name_of_bounded_length() {
+    fn client_id_length_is_bounded() {
         let of = |len: usize| client(Some(v1::ClientId { id: "c".repeat(len) }));
         assert!(of(1).is_ok() && of(CLIENT_ID_BYTES_MAX).is_ok());
         assert_eq!(of(0), Err(InvalidInput::Empty { field: "client_id" }.into()));
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guarded_id_is_of_use_only_with_its_secret() {
+    fn guarded_client_id_requires_its_secret() {
         let id = guarded_client("engine-1", b"secret");
         // The same in any language: sha256("secret").hexdigest()[:32].
         assert_eq!(id, "engine-1#sha256:2bb80d537b1da3e38bd30361aa855686");
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn every_other_id_is_open_to_all() {
+    fn unguarded_client_id_needs_no_secret() {
         let id = guarded_client("engine-1", b"secret");
         for open in
             ["engine-1", "engine-1#sha256:", &id[..id.len() - 1], &id.to_uppercase(), &id[9..]]

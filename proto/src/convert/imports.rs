@@ -1,4 +1,4 @@
-//! Chunks of imports.
+//! Conversion of import chunks to operations.
 
 use ledger_types::Operation;
 use ledger_types::limits::OPERATIONS_MAX;
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_item_is_named() {
+    fn chunk_error_names_invalid_item() {
         let chunk =
             |entities, relationships| v1::ImportChunk { number: 1, entities, relationships };
         let field = |chunk| chunk_operations(chunk).unwrap_err().field();

@@ -4,7 +4,7 @@ use ledger_types::limits;
 
 use crate::v1;
 
-/// Every limit that applies to requests. Each field of the message has the name of its constant, so the rows are generated
+/// Returns every limit that applies to requests. Each field is named after its constant, so the code is generated
 /// (`build/shapes.rs`).
 #[allow(clippy::unnecessary_cast, reason = "some limits are lengths, others are of 64 bits")]
 pub fn wire_limits() -> v1::Limits {

@@ -1,4 +1,4 @@
-//! Which list a verified list requests, and its prefix of state keys. Owns their checks.
+//! Validates the selector of a verified list and converts it to a state key prefix.
 
 use ledger_types::limits::STATE_KEY_BYTES_MAX;
 use ledger_types::{StateKey, check_client_string};
@@ -15,7 +15,7 @@ const TYPE_END: char = ':';
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum ListSelector {
-    /// Entities whose keys begin with this; may be empty.
+    /// Entities with this key prefix, which may be empty.
     Entities(String),
     /// Every relationship, ordered by resource.
     Relationships,
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_read_back_and_have_prefixes_of_their_own() {
+    fn selectors_round_trip_and_have_distinct_prefixes() {
         let mut prefixes = std::collections::BTreeSet::new();
         for list in lists() {
             assert_eq!(list_of(Some(list.clone().into())), Ok(list.clone()));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_checked_and_named() {
+    fn selector_error_names_invalid_part() {
         let field = |list: ListSelector| list_of(Some(list.into())).unwrap_err().field();
         assert_eq!(list_of(None).unwrap_err().field(), "list");
         assert_eq!(field(ListSelector::Entities("a\0".to_owned())), "entity_prefix");

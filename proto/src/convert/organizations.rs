@@ -1,7 +1,6 @@
 //! Organizations: namespaces in the messages of clients published since May 2026.
 //!
-//! Owns what of those messages has a meaning here. Must never accept a value that would mislead a client if it were
-//! ignored.
+//! Unsupported values are rejected if ignoring them would mislead the client.
 
 use ledger_types::NamespaceId;
 
@@ -27,15 +26,14 @@ pub struct NewOrganization {
 impl TryFrom<&v1::CreateOrganizationRequest> for NewOrganization {
     type Error = ConvertError;
 
-    /// Errors: an invalid name, a slug out of range, a region or tier that is not kept here.
+    /// Errors: an invalid name, a slug out of range, or an unsupported region or tier.
     fn try_from(wire: &v1::CreateOrganizationRequest) -> Result<NewOrganization, ConvertError> {
         region(&wire.region)?;
         let tier = wire.tier.unwrap_or_default();
         match v1::OrganizationTier::try_from(tier) {
             Ok(v1::OrganizationTier::Unspecified | v1::OrganizationTier::Free) => {}
             Ok(_) => {
-                let problem = "must be unset or FREE: tiers are not kept here, \
-                               so store it as an entity of the organization";
+                let problem = "must be unset or FREE: tiers are not stored; store the tier as an entity of the organization";
                 return Err(ConvertError::NotHere { field: "tier", problem });
             }
             Err(_) => return Err(ConvertError::UnknownValue { field: "tier", value: tier }),
@@ -54,13 +52,12 @@ pub fn organization(wire: Option<v1::OrganizationSlug>) -> Result<NamespaceId, C
     }
 }
 
-/// Checks a region: empty or [`REGION`]. Any other would promise that data stays in a place.
+/// Checks that a region is empty or [`REGION`]. Accepting any other would imply a data residency guarantee.
 pub fn region(region: &str) -> Result<(), ConvertError> {
     match region {
         "" | REGION => Ok(()),
         _ => {
-            let problem = "must be empty or \"global\": a cluster is one region, \
-                           and keeps all data on its own nodes";
+            let problem = "must be empty or \"global\": a cluster has a single region and keeps all data on its own nodes";
             Err(ConvertError::NotHere { field: "region", problem })
         }
     }
@@ -95,7 +92,7 @@ impl From<v1::GetNamespaceResponse> for v1::GetOrganizationResponse {
     }
 }
 
-/// Answers with the same fields under another name.
+/// Converts between responses that have identical fields.
 macro_rules! same_fields {
     ($($answer:ident),+) => {$(
         impl From<v1::GetOrganizationResponse> for v1::$answer {
@@ -152,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_published_request_is_read() {
+    fn published_request_is_parsed() {
         let id = Some(NamespaceId(390_000_000_000_000_000));
         let read = NewOrganization::try_from(&request());
         assert_eq!(read, Ok(NewOrganization { id, name: "acme".to_owned() }));
@@ -162,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_mislead_is_refused_by_name() {
+    fn unsupported_values_are_rejected_by_field() {
         let field = |wire| NewOrganization::try_from(&wire).unwrap_err().field();
         let elsewhere = "ie-east-dublin".to_owned();
         assert_eq!(
@@ -188,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_organization_is_its_namespace() {
+    fn organization_response_matches_namespace() {
         let namespace = v1::GetNamespaceResponse {
             namespace_id: Some(v1::NamespaceId { id: 7 }),
             name: "acme".to_owned(),
@@ -207,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_vaults_have_pages_even_if_no_size_is_given() {
+    fn vault_list_is_paginated_without_page_size() {
         let older = v1::ListVaultsRequest::from(v1::ListVaultPagesRequest::default());
         assert_eq!((older.page_size, older.page_token), (Some(0), None));
     }

@@ -1,4 +1,4 @@
-//! What nodes report to each other about themselves, and the checksum of metadata that they send.
+//! Conversion of node identities in peer messages, and the checksum of metadata deltas.
 
 use ledger_types::{ClusterId, StoreId};
 
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_have_one_length() {
+    fn ids_have_fixed_length() {
         assert_eq!(store("store_id", &[1; 16]), Ok(StoreId([1; 16])));
         let error = ConvertError::WrongLength { field: "store_id", len: 0, expected: 16 };
         assert_eq!(store("store_id", &[]), Err(error));
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_change_of_the_directory_is_under_its_checksum() {
+    fn delta_checksum_covers_every_field() {
         let delta = |key: &'static [u8], value: &'static [u8], deleted| {
             let (key, value) = (Bytes::from_static(key), Bytes::from_static(value));
             let entries = vec![internal::DirectoryEntry { key, value, deleted }];
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn lane_must_be_reported() {
+    fn lane_is_required() {
         assert_eq!(lane(2), Ok(internal::Lane::Control));
         assert_eq!(lane(0), Err(ConvertError::Missing { field: "lane" }));
         assert_eq!(lane(9), Err(ConvertError::UnknownValue { field: "lane", value: 9 }));

@@ -1,4 +1,4 @@
-//! The parameters of reads and lists: consistency, keys, filters, pages. Owns their limits.
+//! Validates the parameters of reads and lists: consistency, keys, filters and pagination.
 
 use ledger_types::limits::{
     KEY_BYTES_MAX, KEYS_PER_READ_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, PAGE_TOKEN_BYTES_MAX,
@@ -11,7 +11,7 @@ use crate::v1::verified_key::Key;
 
 const KEYS: &str = "keys";
 
-/// How fresh an answer must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Consistency {
     /// The state that any replica has applied.
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unknown_numbers_are_not_taken_for_eventual() {
+    fn unknown_consistency_is_rejected() {
         assert_eq!(consistency(0), Ok(Consistency::Eventual));
         assert_eq!(consistency(1), Ok(Consistency::Eventual));
         assert_eq!(consistency(2), Ok(Consistency::Linearizable));
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn verified_keys_read_back() {
+    fn verified_keys_round_trip() {
         let wanted =
             vec![StateKey::entity("a"), StateKey::by_resource("doc:1", "viewer", "user:1")];
         let wire: Vec<v1::VerifiedKey> = wanted.iter().filter_map(wire_verified_key).collect();

@@ -7,9 +7,9 @@ use super::ids::{ConvertError, fixed};
 use super::peers;
 use crate::internal;
 
-/// Most bytes of a file in one message.
+/// Maximum size of a file chunk in one message.
 pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
-/// Most snapshots in one hold request.
+/// Maximum number of snapshots in one hold request.
 pub const HELD_MAX: usize = 1024;
 const SNAPSHOT_ID_BYTES: usize = 16;
 
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_survives_the_wire_and_lacks_nothing() {
+    fn fetch_request_round_trips_and_rejects_invalid_fields() {
         let wire = internal::FetchRequest::from(fetch());
         assert_eq!(FetchInput::try_from(wire.clone()), Ok(fetch()));
         type Damage = fn(&mut internal::FetchRequest);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_survives_the_wire_and_is_bounded() {
+    fn chunk_round_trips_and_is_bounded() {
         let data = Bytes::from(vec![9; CHUNK_BYTES_MAX]);
         let piece = Piece { file: 2, offset: 1 << 20, data, digest: Digest([6; 32]) };
         let wire = internal::Chunk::from(piece.clone());

@@ -1,7 +1,7 @@
-//! Writes: whole requests, their operations with conditions, and the outcomes in the answer.
+//! Conversion of write requests, their operations and conditions, and operation outcomes.
 //!
-//! Owns the limits of single operations and of their number, and how a repeated write is recognized: by an idempotency
-//! key or a sequence number, never both. Conditions are evaluated when the operation is applied.
+//! Enforces the limits on the size and number of operations. A write is deduplicated by either an idempotency key or a
+//! sequence number, never both. Conditions are evaluated later, when the operation is applied.
 
 use ledger_types::limits::{OPERATIONS_MAX, VALUE_BYTES_MAX};
 use ledger_types::{Condition, Dedup, Operation, Outcome, StateKey, VaultRef, check_client_string};
@@ -28,7 +28,7 @@ pub struct WriteInput {
     pub dedup: Dedup,
     /// The operations, in order.
     pub operations: Vec<Operation>,
-    /// The answer must contain the block header and the transaction's path.
+    /// Whether the response must contain the block header and the transaction's inclusion proof.
     pub include_proof: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The counts match what the decoder would create, for honest messages and for arbitrary bytes.
+//! Tests that element counts match what the decoder would create, for valid messages and for arbitrary bytes.
 
 use ledger_types::limits::{KEYS_PER_READ_MAX, OPERATIONS_MAX};
 use ledger_types::{NamespaceId, VaultRef};
@@ -20,7 +20,7 @@ fn conditional_set(key: String) -> v1::Operation {
 }
 
 #[test]
-fn the_largest_requests_that_are_allowed_are_decoded() {
+fn largest_valid_requests_are_decoded() {
     let operations = || (0..OPERATIONS_MAX).map(|number| conditional_set(number.to_string()));
     let (namespace_id, vault_id) = (Some(v1::NamespaceId { id: 1 }), Some(v1::VaultId { id: 1 }));
     let write = v1::WriteRequest {
@@ -67,7 +67,7 @@ fn scan_finds_unknown_fields_at_any_depth_but_not_reserved_ones() {
 }
 
 #[test]
-fn what_takes_two_bytes_each_is_not_decoded() {
+fn count_rejects_message_with_too_many_elements() {
     let bomb = |number: u8| [number << 3 | 2, 0].repeat(REQUEST_ELEMENTS_MAX + 2);
     let refused = Err(ElementError::TooMany { max: REQUEST_ELEMENTS_MAX });
     let count =
@@ -86,7 +86,7 @@ fn what_takes_two_bytes_each_is_not_decoded() {
 }
 
 #[test]
-fn numbers_in_lists_count_however_they_are_packed() {
+fn count_handles_packed_and_unpacked_lists() {
     let shape = Shape(
         "Lists",
         &[(1, FieldContent::Varints), (2, FieldContent::Fixed(4)), (3, FieldContent::Many)],
@@ -110,7 +110,7 @@ fn maps_count_by_their_entries() {
 }
 
 #[test]
-fn what_is_no_message_is_malformed() {
+fn count_rejects_malformed_input() {
     let count = |message: &[u8]| count_elements(v1::WriteRequest::SHAPE, message, 100);
     let groups = [&[0x0b][..], &[0x0b, 0x0c], &[0x7b, 0x7c]];
     let cut = [&[0x0a][..], &[0x0a, 2, 0], &[0x80], &[0x30], &[0x31, 0], &[0x35, 0]];
@@ -124,7 +124,7 @@ fn what_is_no_message_is_malformed() {
 }
 
 #[test]
-fn messages_in_messages_end_somewhere() {
+fn nesting_depth_is_bounded() {
     static ENDLESS: Shape = Shape("Endless", &[(1, FieldContent::Message(&ENDLESS))]);
     let mut message = Vec::new();
     for _ in 0..DEPTH_MAX {
@@ -177,7 +177,7 @@ fn methods_are_found_by_their_path() {
 }
 
 #[test]
-fn requests_name_the_vault_for_which_a_permission_is_needed() {
+fn access_scope_comes_from_request_ids() {
     let (namespace_id, vault_id) = (Some(v1::NamespaceId { id: 3 }), Some(v1::VaultId { id: 7 }));
     let write = v1::WriteRequest { namespace_id, vault_id, ..Default::default() };
     assert_eq!(write.access_scope(), AccessScope::Vault(VaultRef::new(3, 7)));
@@ -197,7 +197,7 @@ fn requests_name_the_vault_for_which_a_permission_is_needed() {
 
 proptest! {
     #[test]
-    fn nothing_holds_more_than_was_counted(message in wire_bytes()) {
+    fn count_is_upper_bound_of_decoded_elements(message in wire_bytes()) {
         check::<v1::WriteRequest>(&message);
         check::<v1::BatchWriteRequest>(&message);
         check::<v1::ImportBulkRequest>(&message);

@@ -92,8 +92,8 @@ impl Api {
         Ok(v1::GetReceiptResponse { package: receipt.encode() })
     }
 
-    /// Between two sizes given by the client, any replica that has them can answer. Up to the size of a new signed
-    /// checkpoint, only the leader can, because it signs.
+    /// With both sizes given, any replica that has them can respond. Without `to_size`, the request goes to the leader,
+    /// which signs the checkpoint.
     pub(crate) async fn get_consistency_proof(
         &self,
         request: Request<v1::GetConsistencyProofRequest>,
@@ -106,7 +106,7 @@ impl Api {
             return call.serve(method::GET_CONSISTENCY_PROOF, vault, message, local).await;
         };
         if to_size < from_size {
-            return Err(Failure::field("to_size", format!("is below from_size {from_size}")));
+            return Err(Failure::field("to_size", format!("to_size is below from_size {from_size}")));
         }
         let height_min = to_size.saturating_sub(1);
         let freshness = Freshness { consistency: Consistency::Eventual, height_min };
@@ -161,7 +161,7 @@ fn find(block: StoredBlock, wanted: TransactionChoice) -> Result<FoundTransactio
     let leaves: Vec<Digest> =
         block.transactions.iter().map(|(_, bytes)| transaction::tx_leaf(bytes)).collect();
     let path = transaction::inclusion_path(&leaves, place);
-    let (_, bytes) = block.transactions.into_iter().nth(place).expect("its place was found");
+    let (_, bytes) = block.transactions.into_iter().nth(place).expect("the index is in range");
     let index = u32::try_from(place).expect("a header counts its transactions in 32 bits");
     Ok(FoundTransaction { bytes, index, path })
 }
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn every_transaction_is_found_with_its_own_path() {
+    fn find_returns_valid_path_for_every_transaction() {
         for count in 1..=9 {
             let leaves: Vec<Digest> = block(count)
                 .transactions
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_refused_with_the_blocks_height_and_count() {
+    fn find_reports_height_and_count_for_missing_transaction() {
         let absent = TransactionChoice::Id(TxId([9; 16]));
         for wanted in [absent, TransactionChoice::Index(3), TransactionChoice::Index(u32::MAX)] {
             let refused = find(block(3), wanted).err();

@@ -1,7 +1,7 @@
-//! `GetTrustBundle`: whose signatures count.
+//! `GetTrustBundle`: returns the chain of trust bundles and the voters of a shard.
 //!
-//! Owns the encoding of bundles and voter sets. Must never be what a client trusts: a bundle is proved under the
-//! previous one, and voter sets are hints until they are read from `_system` with proofs.
+//! Clients do not trust the response itself. Each bundle is verified against its predecessor, and voter sets are only
+//! hints until they are read from `_system` with proofs.
 //!
 //! Voter set: `count u16 ‖ (name length u16 ‖ name ‖ public key 32) repeated`.
 
@@ -46,7 +46,7 @@ impl Api {
             0 => (before_first(&call.context), true),
             from => (from, false),
         };
-        // Not whether this node leads `_system` now: that may have changed since.
+        // Record where the read ran. Checking leadership afterwards would race with a leader change.
         let is_read_here = AtomicBool::new(false);
         let local = |_: &VaultRow, _: &v1::GetTrustBundleRequest| {
             let bundles = stored_bundles(&call, from)?;
@@ -59,9 +59,9 @@ impl Api {
             return Ok(answered);
         }
         let (headers, mut answer, extensions) = answered.into_parts();
-        // An inclusive range, so that it cannot overflow: a client may name the last number.
+        // An inclusive range cannot overflow, even if the client sends the maximum sequence number.
         let numbers = from.saturating_add(1)..=u64::MAX;
-        // The first bundle stays as it is: no earlier one could prove it.
+        // The first bundle has no predecessor, so it is returned without a proof.
         for (number, bundle) in numbers.zip(&mut answer.bundles).skip(has_first.into()) {
             *bundle = match stored_link(&call, number)? {
                 Some(link) => link,
@@ -78,7 +78,7 @@ impl Api {
     }
 }
 
-/// The number before that of the first bundle that a new client needs.
+/// The sequence number preceding the first bundle that a new client needs.
 fn before_first(context: &NodeContext) -> u64 {
     context.directory.copy.first_bundle().map_or(0, |first| first.sequence.saturating_sub(1))
 }
@@ -97,25 +97,25 @@ fn stored_bundles(call: &Call, from: u64) -> Result<Vec<Vec<u8>>, Failure> {
     Ok(bundles)
 }
 
-/// The proof that was stored when the voters changed: signed by the voters of the previous bundle, whose keys may be
-/// gone by now. Without one, a new proof is as good, as long as they still vote.
+/// Returns the proof stored when the voters changed. It is signed by the previous bundle's voters, whose keys may no
+/// longer exist. If none is stored, a new proof is equally valid as long as they are still voters.
 fn stored_link(call: &Call, number: u64) -> Result<Option<Vec<u8>>, Failure> {
     let found = call.context.reader.entity(VaultRef::SYSTEM, &bundle_link_key(number));
     let found = found.map_err(query_failure)?;
-    // Where the majority of `_system` was lost, nobody could vouch for the next voters.
+    // The link is empty if `_system` lost its quorum, so that the previous voters could not sign.
     Ok(found.map(|entity| entity.value).filter(|link| !link.is_empty()))
 }
 
 fn voter_sets(context: &NodeContext, shard: ShardId) -> Result<Vec<Vec<u8>>, Failure> {
     let directory = &context.directory.copy;
     let entity = directory.shard(shard);
-    let entity = entity.ok_or_else(|| Failure::not_ready("the shard is not known here yet"))?;
+    let entity = entity.ok_or_else(|| Failure::not_ready("the shard is not in the local metadata yet"))?;
     let mut sets = Vec::new();
     for nodes in entity.voter_sets() {
         let mut voters = Vec::with_capacity(nodes.len());
         for node in nodes {
             let entity = directory.node(node);
-            let entity = entity.ok_or_else(|| Failure::not_ready("a voter is not known here"))?;
+            let entity = entity.ok_or_else(|| Failure::not_ready("a voter is not in the local metadata"))?;
             voters.push((entity.name.clone(), entity.public_key));
         }
         sets.push(encode_voters(&voters));
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn voter_sets_have_their_documented_bytes() {
+    fn voter_set_encoding_matches_documentation() {
         let bytes = encode_voters(&[("n0".to_owned(), [7; 32]), ("n1".to_owned(), [8; 32])]);
         assert_eq!(bytes.len(), 2 + 2 * (2 + 2 + 32));
         assert_eq!(bytes[..6], [0, 2, 0, 2, b'n', b'0']);

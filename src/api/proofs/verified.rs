@@ -1,8 +1,9 @@
 //! Verified reads and checkpoints: read barrier, proof, signature, in that order.
 //!
-//! Owns this order, and the batching: requests that wait for a signature of one vault share one barrier, one proof and
-//! one signature. An earlier height is proved in the log of a checkpoint that is signed first. Must never serve a proof
-//! whose checkpoint was not signed under the signers' rule, nor one of another height than was requested.
+//! Requests that wait for a signature of the same vault are batched and share one barrier, one proof and one signature.
+//! For a historical height, a checkpoint is signed first and the height is proved in its log.
+//!
+//! A proof is served only for the requested height, and only with a checkpoint that was signed under the signers' rule.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,32 +29,32 @@ use crate::signing::signer::LogHead;
 
 /// How long a verified read waits for a height that the vault does not have yet.
 const HEIGHT_WAIT_MAX: Duration = Duration::from_millis(500);
-/// Keys that are proved without moving this thread's other requests to another thread.
+/// Maximum number of keys proved inline, without `block_in_place`.
 const KEYS_INLINE_MAX: usize = 8;
 
 /// The validated parameters of a verified read.
 struct VerifiedReadQuery {
     vault: VaultRef,
     keys: Vec<StateKey>,
-    /// The height to read at, or the lowest that will do.
+    /// The exact or minimum height to read at.
     height: u64,
     known_size: Option<u64>,
 }
 
-/// Refuses a request with both an exact and a minimum height.
+/// Rejects a request with both an exact and a minimum height.
 pub(crate) fn check_heights(
     at_height: Option<u64>,
     min_height: Option<u64>,
 ) -> Result<(), Failure> {
     match (at_height, min_height) {
         (Some(_), Some(_)) => {
-            Err(Failure::field("at_height", "and min_height are both set; a request has one"))
+            Err(Failure::field("at_height", "at_height and min_height are both set; set only one of them"))
         }
         _ => Ok(()),
     }
 }
 
-/// How many blocks a signed checkpoint must cover for a proof of this height that extends what the client knows.
+/// Returns the minimum checkpoint size that covers both `height` and the client's known size.
 pub(crate) fn size_over(height: u64, known_size: Option<u64>) -> u64 {
     known_size.unwrap_or(0).max(height.saturating_add(1))
 }
@@ -210,7 +211,7 @@ impl Api {
                 match receiver.try_recv() {
                     Ok(proved) => return Ok(proved),
                     Err(oneshot::error::TryRecvError::Empty) => {}
-                    // The request that took this one into its batch gave up; queue it again.
+                    // The request that ran this one's batch failed or was cancelled; enqueue it again.
                     Err(oneshot::error::TryRecvError::Closed) => receiver = enqueue(),
                 }
                 self.serve_queue(call, owner, &queue).await?;
@@ -224,7 +225,7 @@ impl Api {
         let waiters = queue.take();
         let keys: Vec<StateKey> =
             waiters.iter().flat_map(|waiter| waiter.keys.iter().cloned()).collect();
-        // The previous batch may have had this very tip signed while these requests waited.
+        // The previous batch may have signed the current tip while these requests waited.
         let cached = match waiters.iter().all(|waiter| waiter.signature == Signature::Recent) {
             true => prove_under_cached(call, owner, &keys)?,
             false => None,
@@ -236,15 +237,15 @@ impl Api {
         let mut proved = keys.into_iter();
         for waiter in waiters {
             let keys = proved.by_ref().take(waiter.keys.len()).collect();
-            // A client that has disconnected needs no answer.
+            // A send error means that the client has disconnected.
             let _ =
                 waiter.answer.send(ProvedState { tip: tip.clone(), keys, signed: signed.clone() });
         }
         Ok(())
     }
 
-    /// Waits until the vault's log here has this many blocks. The leader has every acknowledged block, so one that does
-    /// not arrive never existed.
+    /// Waits until the local log of the vault has `size` blocks. The leader has every acknowledged block, so a block
+    /// that does not arrive never existed.
     pub(crate) async fn wait_for_size(
         &self,
         call: &Call,
@@ -275,7 +276,7 @@ impl Call {
         Ok(Some(ConsistencyProof { from_size, path: path.map_err(query_failure)? }))
     }
 
-    /// Refuses a height whose state is no longer kept, before anything is signed for it.
+    /// Rejects a height below the retention floor, before anything is signed for it.
     pub(crate) fn check_kept(&self, owner: Owner, height: u64) -> Result<(), Failure> {
         let row = self.owned_row(owner)?;
         let (floor, tip) = (row.history_floor, row.height);
@@ -302,7 +303,7 @@ fn prove_under_cached(
     Ok(Some(ProvedState { tip: Arc::new(tip), keys, signed }))
 }
 
-/// Proves under a new checkpoint, with further attempts if the tip moves on before it is cosigned.
+/// Proves under a new checkpoint. Retries if the tip advances before it is cosigned.
 async fn prove_under_new(
     call: &Call,
     owner: Owner,
@@ -339,8 +340,8 @@ pub(crate) fn state_of(vault: VaultRef, tip: &StateProof) -> LogHead {
     LogHead { vault, log_epoch: tip.log_epoch, size: tip.log_size, root: tip.log_root }
 }
 
-/// Proves a few keys inline if there is nothing to wait for: that costs less than moving this thread's other requests
-/// to another thread. Otherwise moves them, as the proof may have to wait for the batch that is being applied.
+/// Proves a few keys inline if that cannot block, which is cheaper than `block_in_place`. Otherwise uses
+/// `block_in_place`, since the proof may have to wait for the batch that is being applied.
 fn prove(call: &Call, vault: VaultRef, keys: &[StateKey]) -> Result<StateProof, Failure> {
     let reader = &call.context.reader;
     if keys.len() <= KEYS_INLINE_MAX
@@ -351,13 +352,13 @@ fn prove(call: &Call, vault: VaultRef, keys: &[StateKey]) -> Result<StateProof, 
     tokio::task::block_in_place(|| reader.prove(vault, keys, None)).map_err(query_failure)
 }
 
-/// Encodes the answer in its canonical form.
+/// Encodes the response in its canonical form.
 fn package(
     proved: ProvedState,
     consistency: Option<ConsistencyProof>,
 ) -> Result<v1::VerifiedGetResponse, Failure> {
     let ProvedState { tip, keys, signed } = proved;
-    assert_eq!(tip.log_size, signed.state.size, "the note is of the proof's own log");
+    assert_eq!(tip.log_size, signed.state.size, "checkpoint and proof have different log sizes");
     let block = block_proof(&tip, &signed, consistency)?;
     let values = keys.iter().filter_map(|key| key.value.as_ref());
     if values.map(Vec::len).sum::<usize>() > PAGE_BYTES_MAX {
@@ -376,7 +377,7 @@ pub(crate) fn block_proof(
     consistency: Option<ConsistencyProof>,
 ) -> Result<BlockProof, Failure> {
     let header = BlockHeader::decode(&state.header)
-        .map_err(|error| Failure::Store(format!("a stored header: {error}")))?;
+        .map_err(|error| Failure::Store(format!("failed to decode a stored block header: {error}")))?;
     let (note, header_path) = (signed.note.clone(), state.inclusion.clone());
     Ok(BlockProof { note, header, header_path, consistency })
 }
@@ -394,7 +395,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_covers_the_block_and_what_the_client_knows() {
+    fn checkpoint_size_covers_block_and_known_size() {
         assert_eq!(size_over(4, None), 5);
         assert_eq!(size_over(4, Some(9)), 9);
         assert_eq!(size_over(u64::MAX, Some(9)), u64::MAX);

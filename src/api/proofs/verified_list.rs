@@ -1,7 +1,6 @@
-//! `VerifiedList`: lists with proof that nothing is missing.
+//! `VerifiedList`: paginated lists with a proof of completeness.
 //!
-//! Owns how later pages are bound to the state of the first one, and how much one page holds. Must never answer a later
-//! page from a height other than the first one's.
+//! The page token binds later pages to the state of the first one, so all pages are read at the same height.
 
 use ledger_proof::{ConsistencyProof, ListLimits, ListPage, ListProof, VerifiedList};
 use ledger_proto::convert::lists::{self, ListSelector};
@@ -78,9 +77,9 @@ impl Api {
             return call.serve(method::VERIFIED_LIST, asked.vault, message, local).await;
         };
         if asked.min_height > cursor.height {
-            return Err(Failure::field("min_height", "is above the height of the page token"));
+            return Err(Failure::field("min_height", "min_height is above the height of the page token"));
         }
-        // Nothing is signed for a later page, so any replica that has the height may answer.
+        // Later pages need no signature, so any replica that has the height can serve them.
         let freshness = Freshness { consistency: Consistency::Eventual, height_min: cursor.height };
         let local = |_: &VaultRow, _: &v1::VerifiedListRequest| {
             let reader = &call.context.reader;
@@ -144,8 +143,8 @@ impl Api {
     }
 }
 
-/// Proves the first page in the log of the signed checkpoint: at the tip while that is what was signed, else at the
-/// height, from stored rows.
+/// Proves the first page in the log of the signed checkpoint: at the tip if that is still the signed state, otherwise
+/// at the historical height from stored rows.
 fn prove_first(
     call: &Call,
     asked: &VerifiedListQuery,
@@ -164,7 +163,7 @@ fn prove_first(
     let height = asked.at_height.unwrap_or(size.saturating_sub(1));
     let sizes = LogSizes { log_size: Some(size), known_size: asked.known_size };
     let proved = reader.prove_list_at(asked.vault, height, &request, sizes);
-    let nothing_kept = Failure::Internal("a first page goes on after no key");
+    let nothing_kept = Failure::Internal("unexpected missing cursor key on a first page");
     proved.map_err(query_failure)?.ok_or(nothing_kept)
 }
 
@@ -190,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_note_covers_the_height_and_what_the_client_knows() {
+    fn checkpoint_size_covers_height_and_known_size() {
         let sizes = |at_height, min_height, known_size| {
             let asked = asked(|request| {
                 (request.at_height, request.min_height) = (at_height, min_height);
@@ -206,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_of_one_list_and_height() {
+    fn page_token_is_bound_to_list_and_height() {
         use ledger_types::ClusterId;
 
         use crate::api::reads::page_token::PageTokens;

@@ -1,6 +1,6 @@
 //! Reads one block of a vault or a range of them.
 //!
-//! Owns the size limit of an answer. Must never skip a block: an answer may end early, but a gap is an error.
+//! A range may be truncated to fit the response size limit, but never has gaps: a missing block is an error.
 
 use ledger_proto::convert::block::wire_block;
 use ledger_proto::convert::{Consistency, ids};
@@ -18,7 +18,7 @@ use crate::api::service::Api;
 use crate::error::Failure;
 use crate::routing::{Call, Freshness, ReadTarget, query_failure};
 
-/// Bytes that a block adds to an answer beyond its own encoding.
+/// Framing overhead of a block in a response, in bytes.
 const BLOCK_FRAME_BYTES: usize = 5;
 
 impl Api {
@@ -42,7 +42,7 @@ impl Api {
         call.read(method::GET_BLOCK, ReadTarget::existing(vault, freshness), message, local).await
     }
 
-    /// Answers from any replica that has the whole range, else from the leader.
+    /// Served by any replica that has the whole range, or else by the leader.
     pub(crate) async fn get_block_range(
         &self,
         request: Request<v1::GetBlockRangeRequest>,
@@ -50,7 +50,7 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         if message.end_height < message.start_height {
-            let problem = format!("is below start_height {}", message.start_height);
+            let problem = format!("end_height is below start_height {}", message.start_height);
             return Err(Failure::field("end_height", problem));
         }
         #[cfg(feature = "failpoints")]
@@ -70,7 +70,7 @@ impl Api {
     }
 }
 
-/// The blocks from the first height to the last that fit into one answer; at least one, if there is any.
+/// Reads the blocks in the range that fit into one response; at least one, unless the range is empty.
 fn read_range(
     call: &Call,
     vault: VaultRef,

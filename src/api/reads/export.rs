@@ -1,7 +1,7 @@
-//! `ExportBulk`: everything that a vault held at one height, in bounded chunks.
+//! `ExportBulk`: streams the contents of a vault at one height, in bounded chunks.
 //!
-//! Owns the position of an export. Each chunk is a separate read, so that even a slow export pins nothing in the store,
-//! and any node that has the height can continue it. Must never mix two heights in one export.
+//! Each chunk is a separate read at the same height, so even a slow export pins nothing in the store, and any node that
+//! has the height can resume it.
 
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,7 @@ impl ExportSelection {
         let entities = !message.skip_entities;
         let relationships = !message.skip_relationships;
         if !entities && !relationships {
-            return Err(Failure::field("skip_relationships", "leaves nothing to export"));
+            return Err(Failure::field("skip_relationships", "skip_entities and skip_relationships are both set, which leaves nothing to export"));
         }
         Ok(ExportSelection { vault, entities, relationships })
     }
@@ -137,7 +137,7 @@ fn freshness(
     let height = position.map(|position| position.height).or(message.at_height);
     let Some(height_min) = height else { return Ok(asked.into()) };
     if message.at_height.is_some_and(|height| height != height_min) {
-        return Err(Failure::field("at_height", "is not the height of the cursor"));
+        return Err(Failure::field("at_height", "at_height differs from the height of the cursor"));
     }
     Ok(Freshness { consistency: Consistency::Eventual, height_min })
 }
@@ -186,7 +186,8 @@ impl Export {
         }
     }
 
-    /// Throttles an export to its namespace's rate instead of refusing it. Returns the pause before the next chunk.
+    /// Throttles the export to its namespace's rate limit instead of rejecting it. Returns the delay before the next
+    /// chunk.
     fn pay(&self, began: Instant) -> Duration {
         let (admission, now) = (&self.call.context.admission, Instant::now());
         admission.charge_time(self.wanted.vault.namespace, now - began, now)
@@ -223,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_leads_back_to_its_position() {
+    fn cursor_round_trips_position() {
         for next in [
             ContentCursor::Entities(None),
             ContentCursor::Entities(Some(b"\x01k".to_vec())),
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_asks_for_its_own_height() {
+    fn cursor_determines_height() {
         let position = Position { height: 7, time_s: 9, next: ContentCursor::Entities(None) };
         let mut message = v1::ExportBulkRequest::default();
         assert_eq!(freshness(&message, Some(&position)).unwrap().height_min, 7);
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn an_export_of_nothing_is_refused() {
+    fn empty_selection_is_rejected() {
         let message = v1::ExportBulkRequest {
             namespace_id: Some(v1::NamespaceId { id: 1 }),
             vault_id: Some(v1::VaultId { id: 1 }),

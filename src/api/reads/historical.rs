@@ -1,7 +1,7 @@
 //! `HistoricalRead` and `VerifiedRead` of the published protocol: a value at a height, with headers.
 //!
-//! Owns the range of headers. Must never fill `merkle_proof`: its published format cannot express a proof of this state
-//! tree, and a client that verified one would trust something that was never bound to the value.
+//! `merkle_proof` is always left unset. Its published format cannot express a proof for this state tree, and a client
+//! that verified one would trust something that is not bound to the value.
 
 use ledger_proto::convert::block::wire_header;
 use ledger_proto::convert::{Consistency, ids, reads};
@@ -41,7 +41,7 @@ impl PastReadQuery {
         Ok(PastReadQuery { vault, key, at_height, headers_after })
     }
 
-    /// Any replica that has the height can answer. Without a height, it must have reached at least the trusted height.
+    /// Any replica that has the height can serve the read. Without a height, it must have reached the trusted height.
     fn target<A>(&self) -> ReadTarget<A> {
         let height_min = self.at_height.or(self.headers_after).unwrap_or(0);
         let freshness = Freshness { consistency: Consistency::Eventual, height_min };
@@ -69,14 +69,14 @@ impl PastReadQuery {
     }
 }
 
-/// The height after which a request asks for headers, if it does. Errors: a trusted height that nothing would link to.
+/// Returns the height after which headers are requested, if they are. Errors on a trusted height without a chain proof.
 fn headers_after(
     include_chain_proof: bool,
     trusted_height: Option<u64>,
 ) -> Result<Option<u64>, Failure> {
     let height = trusted_height.unwrap_or(0);
     if height > 0 && !include_chain_proof {
-        return Err(Failure::field("trusted_height", "requires include_chain_proof"));
+        return Err(Failure::field("trusted_height", "trusted_height requires include_chain_proof"));
     }
     Ok(include_chain_proof.then_some(height))
 }
@@ -85,7 +85,7 @@ fn headers_after(
 fn check_run(after: u64, last: u64) -> Result<(), Failure> {
     let field = "trusted_height";
     let count = last.checked_sub(after).ok_or_else(|| {
-        Failure::field(field, format!("is {after}, above the height read, {last}"))
+        Failure::field(field, format!("trusted_height {after} is above the height of the read, {last}"))
     })?;
     let max = CHAIN_HEADERS_MAX as u64;
     if count > max {
@@ -129,7 +129,7 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         if message.at_height == 0 {
-            return Err(Failure::field("at_height", "is missing; the first block has no entities"));
+            return Err(Failure::field("at_height", "at_height must be at least 1; the genesis block has no entities"));
         }
         let after = headers_after(message.include_chain_proof, message.trusted_height)?;
         let asked = PastReadQuery::new(vault, message.key.clone(), Some(message.at_height), after)?;
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_of_headers_are_bounded_and_end_at_the_height_read() {
+    fn header_range_is_bounded_and_ends_at_read_height() {
         let max = CHAIN_HEADERS_MAX as u64;
         for (after, last) in [(0, 0), (4, 4), (0, max), (5, max + 5)] {
             assert!(check_run(after, last).is_ok(), "{after} {last}");

@@ -1,6 +1,6 @@
-//! Lists of entities, relationships and resources, page by page.
+//! Paginated lists of entities, relationships and resources.
 //!
-//! Owns how pages are bound to their query. Must never read before routing has confirmed that the local state is fresh
+//! Page tokens are bound to their query. Rows are read only after routing has confirmed that the local state is fresh
 //! enough and belongs to the expected owner.
 
 use ledger_proto::convert::reads::consistency;
@@ -27,7 +27,7 @@ pub(crate) struct ListQuery {
     /// The requested height; `None` for the newest.
     pub(crate) at_height: Option<u64>,
     pub(crate) items_max: usize,
-    /// How fresh its first page must be.
+    /// The consistency of the first page.
     pub(crate) consistency: Consistency,
     /// Where the list continues, from its second page on.
     pub(crate) cursor: Option<PageCursor>,
@@ -37,13 +37,14 @@ impl ListQuery {
     /// Later pages are read at the height of the first one, which a replica may not have reached yet.
     pub(crate) fn freshness(&self) -> Freshness {
         let wanted = self.cursor.as_ref().map(|cursor| cursor.height).or(self.at_height);
-        // The height in a token was reached when the list began, so any replica that has it answers like the leader.
+        // The token's height was already committed when the list began, so any replica that has it returns the same
+        // page.
         let consistency =
             if self.cursor.is_some() { Consistency::Eventual } else { self.consistency };
         Freshness { consistency, height_min: wanted.unwrap_or(0) }
     }
 
-    /// Where the page begins and how much it holds.
+    /// Returns the start position and size limits of the page.
     pub(crate) fn limits(&self, bytes_max: usize) -> PageLimits<'_> {
         let after = self.cursor.as_ref().map(|cursor| cursor.after.as_slice());
         let items_max = self.items_max;
@@ -251,7 +252,7 @@ mod tests {
     use crate::api::reads::page_token::PageTokens;
 
     #[test]
-    fn a_token_is_of_one_method_vault_height_and_filter() {
+    fn page_token_is_bound_to_method_vault_height_and_filter() {
         let vault = VaultRef::new(1, 2);
         let relationships = |vault, resource: Option<&str>, subject: Option<&str>, at_height| {
             let (resource, subject) = (resource.map(str::to_owned), subject.map(str::to_owned));
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_may_have_another_size_than_the_one_before() {
+    fn page_size_may_change_between_pages() {
         let vault = VaultRef::new(1, 0);
         let small = v1::ListEntitiesRequest { limit: 1, ..Default::default() };
         let large = v1::ListEntitiesRequest { limit: 500, ..Default::default() };
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn later_pages_ask_for_the_first_pages_height() {
+    fn later_pages_use_height_of_first_page() {
         let mut asked = ListQuery {
             vault: VaultRef::new(1, 0),
             at_height: None,

@@ -1,8 +1,7 @@
 //! Page tokens: the position at which a list continues, bound to its query, its height and its time.
 //!
-//! Owns their encoding. A token is opaque to clients and authenticated with a key that every node of the cluster
-//! derives in the same way, so any node can continue where another one stopped. Must never be trusted before its
-//! authenticator and query hash are checked.
+//! A token is opaque to clients and authenticated with an HMAC key that every node of the cluster derives in the same
+//! way, so any node can continue a list. Its contents are used only after the authenticator and query hash are checked.
 //!
 //! Token: `0x01 ‖ query hash 16 ‖ height u64 ‖ time u64 ‖ cursor ‖ authenticator 16`, as text in base64url.
 
@@ -80,7 +79,7 @@ impl Query {
     }
 }
 
-/// Makes and checks page tokens of one cluster.
+/// Creates and verifies the page tokens of one cluster.
 #[derive(Clone)]
 pub(crate) struct PageTokens {
     key: [u8; 32],
@@ -193,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_opens_for_its_own_query_only() {
+    fn token_opens_only_for_its_own_query() {
         let tokens = PageTokens::new(ClusterId([1; 16]));
         let token = tokens.seal(&query("a"), &cursor());
         assert_eq!(tokens.open(&query("a"), &token).expect("its query"), cursor());
@@ -205,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_and_length_are_refused() {
+    fn corrupt_or_oversized_token_is_rejected() {
         let tokens = PageTokens::new(ClusterId([1; 16]));
         let token = tokens.seal_bytes(&query("a"), &cursor());
         for at in 0..token.len() {
@@ -223,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_state_key_fits_a_token() {
+    fn token_fits_longest_state_key() {
         let after = vec![7; ledger_types::limits::STATE_KEY_BYTES_MAX];
         let tokens = PageTokens::new(ClusterId([1; 16]));
         let token = tokens.seal(&query("a"), &PageCursor { after, ..cursor() });

@@ -1,7 +1,7 @@
 //! Reads of single entities, relationships and tips.
 //!
-//! Owns the steps from a validated request to the rows and back. Must never read before routing has confirmed that the
-//! local state is fresh enough and belongs to the expected owner.
+//! Rows are read only after routing has confirmed that the local state is fresh enough and belongs to the expected
+//! owner.
 
 use ledger_proto::convert::reads::{self, consistency};
 use ledger_proto::convert::{Consistency, ConvertError, ids};
@@ -105,7 +105,7 @@ impl Api {
         call.read(method::CHECK_RELATIONSHIP, target, message, local).await
     }
 
-    /// Read with the leader's barrier: the client continues its sequence from the answer.
+    /// Always linearizable, because the client continues its sequence from the response.
     pub(super) async fn get_client_state(
         &self,
         request: Request<v1::GetClientStateRequest>,
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_beyond_the_page_bytes_is_refused_whole() {
+    fn batch_response_over_page_limit_is_rejected() {
         let entity = |len| Entity {
             key: "k".to_owned(),
             value: vec![0; len],

@@ -1,10 +1,10 @@
 //! Watches: stream the existing blocks or their changes, then each new one, without gaps or duplicates.
 //!
-//! Owns the stream's position, and the end of streams that nobody reads. Must never rely on a notification for every
-//! block: it only means that there is more, and the blocks are read from the vault's own chain.
+//! Notifications only signal that there are new blocks and may be coalesced. The blocks themselves are read from the
+//! vault's chain. A watch whose client stops reading is ended.
 //!
-//! Silence on a watch means that nothing changed, so a watch needs quorum contact ([`VaultContact`]): it opens and sends
-//! heartbeats only while contact is fresh, and ends with a retryable error when contact is lost.
+//! Silence on a watch means that nothing changed, so a watch needs quorum contact ([`VaultContact`]): it opens and
+//! sends heartbeats only while contact is fresh, and ends with a retryable error when contact is lost.
 
 use std::future::Future;
 use std::pin::pin;
@@ -34,11 +34,11 @@ use crate::shards::vault_contact::VaultContact;
 /// Announcements streamed to one client.
 pub(crate) type BlockStream = AnswerStream<v1::BlockAnnouncement>;
 
-/// Answers queued for a slow client.
+/// Maximum responses queued for a slow client.
 const QUEUED_MAX: usize = 64;
 /// How long a new watch waits for quorum contact. Covers the election of a hibernated shard.
 const CONTACT_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Replicas that are tried for a new watch.
+/// Maximum number of replicas tried for a new watch.
 const ATTEMPTS_MAX: u32 = 3;
 /// Response header with the first height that a watch reports. A client that asked for "the next block" resumes there if
 /// the stream ends before its first message.
@@ -47,7 +47,7 @@ const START_HEIGHT: &str = "ledger-start-height";
 pub(crate) trait WatchContent: Send + Sync + 'static {
     type Answer: BoundedMessage;
 
-    /// The answers for the block at this height, which exists; the vault's tip is `tip`.
+    /// Returns the responses for the existing block at `height`; the vault's tip is `tip`.
     fn report(
         &self,
         call: &Call,
@@ -56,7 +56,7 @@ pub(crate) trait WatchContent: Send + Sync + 'static {
         tip: u64,
     ) -> Result<Vec<Self::Answer>, Failure>;
 
-    /// The longest silence, and the answer that ends it once every block below `next` was reported.
+    /// Returns the heartbeat interval, and the heartbeat to send once every block below `next` was reported.
     fn heartbeat(&self, next: u64, tip: u64) -> Option<(Duration, Self::Answer)>;
 }
 
@@ -82,7 +82,7 @@ impl WatchContent for BlockContent {
     }
 }
 
-/// What a client asked to watch.
+/// The parameters of a watch.
 pub(crate) struct Watch<T> {
     pub(crate) vault: VaultRef,
     /// The first height to report; `None` for that of the next block.
@@ -99,7 +99,7 @@ impl Api {
         let validate = |message: &v1::WatchBlocksRequest| {
             let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
             if message.start_height == 0 {
-                let problem = "must be at least 1: the genesis block 0 is not announced";
+                let problem = "start_height must be at least 1: the genesis block 0 is not announced";
                 return Err(Failure::field("start_height", problem));
             }
             Ok(Watch { vault, start_height: Some(message.start_height), content: BlockContent })
@@ -158,7 +158,7 @@ impl Api {
             tips.borrow_and_update();
             let tip = contact.check(|| watched_row(call, owner))?.height;
             while next <= tip {
-                // Nothing is read for a client that has used up its memory for waiting answers.
+                // Backpressure: read nothing while the client's memory budget is used up by queued responses.
                 if !in_time(answers.has_room(), next).await? {
                     return Ok(());
                 }
@@ -190,7 +190,7 @@ impl Api {
                 pause = pause.min(silence.saturating_sub(reported.elapsed()));
             }
             tokio::select! {
-                // The feed keeps what is watched, so this does not fail.
+                // The feed keeps the sender of a watched vault alive, so this cannot fail.
                 _ = tips.changed() => {}
                 () = answers.closed() => return Ok(()),
                 () = &mut drained => return Err(Failure::Draining),
@@ -202,9 +202,9 @@ impl Api {
 
 /// The replica that serves a watch.
 pub(crate) enum WatchSource<A> {
-    /// That of this node, which has fresh quorum contact.
+    /// The local replica, which has fresh quorum contact.
     Local { owner: Owner, tip: u64 },
-    /// That of another node, whose answers are relayed.
+    /// Another node's replica, whose responses are relayed.
     Remote(Box<Response<Streaming<A>>>),
 }
 
@@ -241,22 +241,22 @@ pub(crate) async fn open_watch<Q: BoundedMessage + Clone, A: BoundedMessage>(
             Ok(_) => false,
         };
         if !is_retried || call.is_forwarded || attempt == ATTEMPTS_MAX {
-            // A watch has no outcome that could be unknown.
-            return opened.map_err(|failure| failure.or_ask_again("no replica opened the watch"));
+            // A watch has no side effects, so an unknown outcome is retryable.
+            return opened.map_err(|failure| failure.or_ask_again("failed to open the watch on any replica"));
         }
     }
 }
 
-/// The row of a watched vault. The vault may get another owner meanwhile: its blocks stay where they are.
+/// Returns the row of a watched vault. The vault's owner may change meanwhile, since its blocks stay in place.
 fn watched_row(call: &Call, owner: Owner) -> Result<VaultRow, Failure> {
     if call.context.signing.quarantine.holds(owner.vault) {
-        return Err(Failure::not_ready(format!("vault {} is in quarantine here", owner.vault)));
+        return Err(Failure::not_ready(format!("vault {} is in quarantine on this node", owner.vault)));
     }
     call.stale_row(owner)
 }
 
-/// Spawns a task that answers the client of a request with these extensions until it ends. Its error, if any, is the
-/// stream's last item.
+/// Spawns a task that streams responses to the client of the request with these extensions. The task's error, if any,
+/// is the stream's last item.
 pub(crate) fn spawn_answers<A, F>(
     call: &Call,
     extensions: &Extensions,
@@ -268,7 +268,7 @@ where
 {
     let (answers, told) = answer_channel(QUEUED_MAX, extensions);
     let call = call.until(Deadline::within(Duration::from_secs(60)));
-    // Separate from the answers, because their queue may be full when the stream has to end.
+    // Kept outside the response queue, which may be full when the stream has to end.
     let end = Arc::new(Mutex::new(None));
     let ended = end.clone();
     let metrics = call.context.metrics.clone();
@@ -284,7 +284,7 @@ where
     Box::pin(told.chain(tokio_stream::iter(last)))
 }
 
-/// Waits for a slow client, but not forever. False if it has disconnected.
+/// Waits for a slow client, up to a timeout. Returns false if it has disconnected.
 pub(crate) async fn in_time(
     waiting: impl Future<Output = bool>,
     next: u64,

@@ -1,7 +1,7 @@
-//! `WatchChanges`: which keys the blocks of a vault change.
+//! `WatchChanges`: streams the keys that each block of a vault changes.
 //!
-//! Owns how a block's changes are split into answers, and where a stream that ended can resume. Must never report part
-//! of a block as if it were the whole.
+//! A large block is split across responses. All but the last are marked as continued and do not advance the resume
+//! height, so a partial block is never taken for a complete one.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ use crate::routing::{Call, query_failure};
 /// Changed keys and values streamed to one client.
 pub(crate) type ChangeStream = AnswerStream<v1::WatchChangesResponse>;
 
-/// Approximate bytes of changes after which an answer ends: far below what any client accepts in one message, unless a
-/// single value is that large.
+/// Approximate maximum size of the changes in one response. Far below any client's message limit, unless a single value
+/// is that large.
 const ANSWER_BYTES: usize = 1 << 20;
 
 /// Reports what blocks change.
@@ -98,7 +98,7 @@ impl Api {
         let validate = |message: &v1::WatchChangesRequest| {
             let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
             if message.start_height == Some(0) {
-                let problem = "must be at least 1: the genesis block 0 changes nothing of clients";
+                let problem = "start_height must be at least 1: the genesis block 0 has no client changes";
                 return Err(Failure::field("start_height", problem));
             }
             let heartbeat = Duration::from_millis(heartbeat_ms(message.heartbeat_ms)?);
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_bounded_and_hold_everything_in_order() {
+    fn parts_are_bounded_and_preserve_order() {
         let change = |number: usize, bytes: usize| v1::Change {
             key: Some(v1::change::Key::Entity(number.to_string())),
             value: Some(vec![7; bytes]),

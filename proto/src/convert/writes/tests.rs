@@ -1,4 +1,4 @@
-//! Every invalid field of a write is refused, and the error names it.
+//! Tests that every invalid field of a write is rejected with an error that names it.
 
 use ledger_types::InvalidInput;
 use ledger_types::limits::KEY_BYTES_MAX;
@@ -28,7 +28,7 @@ fn limits_of_keys_and_values_are_exact() {
 }
 
 #[test]
-fn malformed_text_is_refused() {
+fn malformed_text_is_rejected() {
     assert_eq!(operation(set("", vec![])), Err(InvalidInput::Empty { field: "key" }.into()));
     let nul = InvalidInput::Nul { field: "key", offset: 2 };
     assert_eq!(operation(set("ab\0", vec![])), Err(nul.into()));
@@ -132,7 +132,7 @@ fn input() -> WriteInput {
 }
 
 #[test]
-fn request_reads_back() {
+fn request_round_trips() {
     let wire = v1::WriteRequest::from(input());
     assert_eq!(WriteInput::try_from(wire.clone()), Ok(input()));
     let batch = v1::BatchWriteRequest {
@@ -148,7 +148,7 @@ fn request_reads_back() {
 }
 
 #[test]
-fn an_empty_request_names_what_it_lacks() {
+fn request_error_names_missing_field() {
     let error = WriteInput::try_from(v1::WriteRequest::default()).unwrap_err();
     assert_eq!(error, ConvertError::Missing { field: "namespace_id" });
     let wire = v1::WriteRequest { client_id: None, ..v1::WriteRequest::from(input()) };
@@ -159,7 +159,7 @@ fn an_empty_request_names_what_it_lacks() {
 }
 
 #[test]
-fn exactly_one_contract_is_chosen() {
+fn dedup_requires_exactly_one_of_key_and_sequence() {
     let neither = ConvertError::Neither { field: KEY, other: SEQUENCE };
     assert_eq!(dedup(&[], None), Err(neither));
     let both = ConvertError::Both { field: KEY, other: SEQUENCE };
@@ -179,7 +179,7 @@ fn key_has_16_bytes() {
 }
 
 #[test]
-fn fields_read_back() {
+fn dedup_fields_round_trip() {
     for wanted in [Dedup::Sequence(5), Dedup::IdempotencyKey([3; 16])] {
         let (key, sequence) = dedup_fields(wanted);
         assert_eq!(dedup(&key, sequence), Ok(wanted));
