@@ -1,15 +1,15 @@
-//! Addresses in settings, `host:port`, and the name under which the other pods of a StatefulSet reach this one.
+//! Parses `host:port` addresses in settings, and derives a pod's DNS name within its StatefulSet.
 //!
-//! Owns what is valid, and what to suggest for common mistakes. Must never read a file: the caller does.
+//! Errors suggest the correct form for common mistakes. This module does no I/O; the caller reads the hosts file.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::Machine;
 
-/// The port of the gRPC listener.
+/// Default port of the gRPC listener.
 const DEFAULT_PORT: u16 = 50_051;
 
-/// Parses an address that others can connect to. Errors: what is wrong with it.
+/// Parses an address that other hosts can connect to. The error describes the mistake.
 pub(super) fn host_port(text: &str) -> Result<String, String> {
     match problem(text) {
         None => Ok(text.to_owned()),
@@ -17,7 +17,7 @@ pub(super) fn host_port(text: &str) -> Result<String, String> {
     }
 }
 
-/// The same for a list separated by commas. A name without a port has the default one.
+/// Parses a comma-separated list of addresses. A host without a port gets the default port.
 pub(super) fn host_ports(text: &str) -> Result<Vec<String>, String> {
     let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
     let complete = |part: &str| match part.contains(':') {
@@ -27,8 +27,7 @@ pub(super) fn host_ports(text: &str) -> Result<Vec<String>, String> {
     parts.map(complete).collect()
 }
 
-/// The address under which others reach a node that listens at `listen`: that one, or the machine's name if it stands
-/// for all addresses.
+/// Returns the default advertised address: `listen` itself, or the machine's name if `listen` is a wildcard address.
 pub(super) fn advertised(listen: SocketAddr, machine: Machine<'_>) -> String {
     match listen.ip().is_unspecified() {
         true => format!("{}:{}", machine.full_name.unwrap_or(machine.host_name), listen.port()),
@@ -36,7 +35,7 @@ pub(super) fn advertised(listen: SocketAddr, machine: Machine<'_>) -> String {
     }
 }
 
-/// The service whose addresses are those of all nodes: that of this pod, or the one in our manifests.
+/// Returns the default headless service for peer discovery: this pod's own, or the one in the shipped manifests.
 pub(super) fn headless_service(listen: SocketAddr, machine: Machine<'_>) -> String {
     match machine.full_name.and_then(service) {
         Some(service) => format!("{service}:{}", listen.port()),
@@ -48,18 +47,18 @@ fn problem(text: &str) -> Option<String> {
     if let Some((scheme, rest)) = text.split_once("://") {
         let rest = rest.trim_end_matches('/');
         let instead = if problem(rest).is_none() { format!(": {rest}") } else { String::new() };
-        return Some(format!("leave {scheme}:// out{instead}"));
+        return Some(format!("remove the {scheme}:// prefix{instead}"));
     }
     let Some((host, port)) = text.rsplit_once(':') else {
         return Some(format!("{text} has no port"));
     };
     if port.parse::<u16>().unwrap_or(0) == 0 {
-        return Some(format!("{port:?} is no port"));
+        return Some(format!("invalid port {port:?}"));
     }
     if host.contains(':') && !host.starts_with('[') {
         let whole = text.parse::<Ipv6Addr>().is_ok() && host.parse::<Ipv6Addr>().is_err();
         let instead = if whole { format!("[{text}]:50051") } else { format!("[{host}]:{port}") };
-        return Some(format!("an IPv6 address has brackets: {instead}"));
+        return Some(format!("an IPv6 address needs brackets: {instead}"));
     }
     let inside = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let is_named = |host: &str| {
@@ -72,15 +71,15 @@ fn problem(text: &str) -> Option<String> {
     };
     if address.is_some_and(|address| address.is_unspecified()) {
         return Some(format!(
-            "{host} is for listening only: give the address or name by which others reach the node"
+            "{host} is a wildcard address: specify the address or name at which others can reach the node"
         ));
     }
     let is_host = address.is_some() || (inside.is_none() && is_named(host));
-    (!is_host).then(|| format!("{host:?} is no host"))
+    (!is_host).then(|| format!("invalid host {host:?}"))
 }
 
-/// The full name of the machine according to its hosts file: one that begins with its host name, on a line for an
-/// address that others can reach. `None` if there is none. Comments may be in any encoding.
+/// Returns the machine's fully qualified name from its hosts file: a name that starts with `host_name` and maps to a
+/// non-loopback address. Returns `None` if there is none. Comments in the file may be in any encoding.
 pub fn full_name(hosts: &[u8], host_name: &str) -> Option<String> {
     let hosts = String::from_utf8_lossy(hosts);
     let reaches = |address: &str| address.parse().is_ok_and(|ip: IpAddr| !ip.is_loopback());
@@ -95,7 +94,7 @@ pub fn full_name(hosts: &[u8], host_name: &str) -> Option<String> {
     names.next().map(str::to_owned)
 }
 
-/// The headless service in a pod's full name, `POD.SERVICE.NAMESPACE.svc.DOMAIN`.
+/// Extracts the headless service from a pod's fully qualified name, `POD.SERVICE.NAMESPACE.svc.DOMAIN`.
 fn service(full_name: &str) -> Option<&str> {
     match full_name.split('.').collect::<Vec<_>>()[..] {
         [_, service, _, "svc", ..] => Some(service),
@@ -108,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_only_looks_like_an_address_is_refused_with_the_right_form() {
+    fn host_port_rejects_mistakes_with_a_hint() {
         for good in ["10.0.0.7:1", "[::1]:24040", "LocalHost:50051", "ledger_0.a-b.svc:65535"] {
             assert_eq!(host_port(good).as_deref(), Ok(good));
         }
@@ -116,21 +115,21 @@ mod tests {
             ("::1:24040", "brackets: [::1]:24040"),
             ("fd00::2", "brackets: [fd00::2]:50051"),
             ("fd00::2:24040", "brackets: [fd00::2]:24040"),
-            ("http://127.0.0.1:24040", "leave http:// out: 127.0.0.1:24040"),
-            ("https://node:1/", "leave https:// out: node:1"),
-            ("http://::1:5", "leave http:// out"),
-            ("0.0.0.0:50051", "0.0.0.0 is for listening only"),
-            ("[::]:50051", "[::] is for listening only"),
+            ("http://127.0.0.1:24040", "remove the http:// prefix: 127.0.0.1:24040"),
+            ("https://node:1/", "remove the https:// prefix: node:1"),
+            ("http://::1:5", "remove the http:// prefix"),
+            ("0.0.0.0:50051", "0.0.0.0 is a wildcard address"),
+            ("[::]:50051", "[::] is a wildcard address"),
             ("node", "node has no port"),
-            ("node:", "\"\" is no port"),
-            ("node:0", "\"0\" is no port"),
-            ("node:grpc", "\"grpc\" is no port"),
-            (":50051", "\"\" is no host"),
-            ("[::1:50051", "is no host"),
-            ("[node]:50051", "is no host"),
-            ("$(POD_NAME).ledger:50051", "is no host"),
-            ("a b:1", "is no host"),
-            ("node:1/path", "is no port"),
+            ("node:", "invalid port \"\""),
+            ("node:0", "invalid port \"0\""),
+            ("node:grpc", "invalid port \"grpc\""),
+            (":50051", "invalid host \"\""),
+            ("[::1:50051", "invalid host"),
+            ("[node]:50051", "invalid host"),
+            ("$(POD_NAME).ledger:50051", "invalid host"),
+            ("a b:1", "invalid host"),
+            ("node:1/path", "invalid port"),
         ] {
             let said = host_port(bad).unwrap_err();
             assert!(
@@ -147,7 +146,7 @@ mod tests {
         # Entries added by HostAliases.\n10.1.1.1\tdev-ledger-0x.other\n";
 
     #[test]
-    fn a_pod_finds_its_name_and_its_service() {
+    fn full_name_of_pod_includes_its_service() {
         let name = full_name(POD.as_bytes(), "dev-ledger-0").expect("it is there");
         assert_eq!(name, "dev-ledger-0.dev-ledger.space.svc.example.org");
         assert_eq!(service(&name), Some("dev-ledger"));
@@ -155,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_without_such_a_line_have_no_full_name() {
+    fn full_name_requires_matching_non_loopback_entry() {
         for hosts in
             ["", "127.0.1.1 box.example.org box", "10.0.0.1 box", "10.0.0.1 box.", "box.a box"]
         {

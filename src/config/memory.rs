@@ -1,19 +1,20 @@
-//! How much memory this process may use.
+//! Detects the memory available to this process, and derives default cache sizes from it.
 //!
-//! Owns reading the machine's size and its cgroup limits. Must never fail: caches only get smaller.
+//! Detection reads the machine's total memory and the cgroup limits. It never fails: if the size is unknown, the caches
+//! get their minimum sizes.
 
 use std::path::{Path, PathBuf};
 
 const MIB: u64 = 1 << 20;
-/// Memory that is left to the process itself, to Raft and to the queues between its threads.
+/// Memory reserved for the process itself, for Raft and for the queues between threads.
 const RESERVED_BYTES: u64 = 320 * MIB;
 
-/// Default memory for requests, as a fraction of the memory, and its minimum in bytes.
+/// Divisor of the available memory that gives the default request budget, and the minimum budget in bytes.
 const REQUESTS_PART: u64 = 8;
 const REQUESTS_MIN: u64 = 64 << 20;
 
-/// Bytes of memory that this process may use: the machine's, or less if its cgroup or a parent cgroup limits it. 0 if
-/// unknown.
+/// Returns the memory available to this process in bytes: the machine's total, capped by the limits of its cgroup and
+/// all parent cgroups. Returns 0 if unknown.
 pub fn available_bytes() -> u64 {
     let total = read("/proc/meminfo").and_then(|text| total_bytes(&text)).unwrap_or(0);
     let own = read("/proc/self/cgroup").unwrap_or_default();
@@ -22,12 +23,12 @@ pub fn available_bytes() -> u64 {
     limits.fold(total, u64::min)
 }
 
-/// Default size of the tree cache in bytes: two fifths of the unreserved memory. 2 GiB then hold ten million keys.
+/// Default size of the tree cache in bytes: two fifths of the unreserved memory. With 2 GiB, it holds ten million keys.
 pub(super) fn default_tree_cache_bytes(memory_bytes: u64) -> usize {
     addressable((unreserved_bytes(memory_bytes) / 5 * 2).max(64 * MIB))
 }
 
-/// Default size of RocksDB's block cache in bytes. The kernel's page cache is behind it.
+/// Default size of RocksDB's block cache in bytes. It is small because the kernel's page cache backs it.
 pub(super) fn default_block_cache_bytes(memory_bytes: u64) -> usize {
     addressable((unreserved_bytes(memory_bytes) / 8).max(32 * MIB))
 }
@@ -85,15 +86,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_size_of_the_machine_is_read() {
+    fn total_memory_is_read_from_meminfo() {
         let text = "MemFree:  1 kB\nMemTotal:       24576 kB\n";
         assert_eq!(total_bytes(text), Some(24 << 20));
         assert_eq!(total_bytes("MemTotal: many"), None);
-        assert!(available_bytes() > 0, "this system tells");
+        assert!(available_bytes() > 0, "the available memory is known on this system");
     }
 
     #[test]
-    fn limits_are_looked_for_in_the_own_group_and_around_it() {
+    fn limit_files_include_parent_cgroups() {
         let files = limit_files("0::/pods/one\n");
         let expected = ["pods/one/memory.max", "pods/memory.max", "memory.max"];
         assert_eq!(files, expected.map(|file| Path::new("/sys/fs/cgroup").join(file)));
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn default_budgets_use_the_memory_and_fit_into_it() {
+    fn default_budgets_fit_available_memory() {
         for memory in [512 * MIB, 2 << 30, 64 << 30] {
             let stores =
                 [default_tree_cache_bytes, default_block_cache_bytes, default_write_buffer_bytes];

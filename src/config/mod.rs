@@ -1,7 +1,7 @@
-//! The node's settings: one table defines flags, environment variables, file keys, values and documentation.
+//! Node configuration. One table defines the flags, environment variables, file keys, defaults and documentation.
 //!
-//! Owns names, defaults and validation. Precedence: flags, environment, TOML file, defaults. Must never silently ignore
-//! an unknown key, nor read anything after start.
+//! Precedence, from highest to lowest: flags, environment, TOML file, defaults. An unknown flag or file key is an
+//! error, and an unknown environment variable causes a warning. Settings are read once, at startup.
 
 mod address;
 mod memory;
@@ -21,7 +21,7 @@ pub use address::full_name;
 pub use memory::available_bytes;
 pub use settings::{Config, SETTINGS};
 
-/// Variables with our prefix that belong to the command-line tools.
+/// Environment variables with the `LEDGER_` prefix that belong to the CLI.
 const TOOL_VARIABLES: &[&str] = &[
     "LEDGER_BIN",
     "LEDGER_CLIENT_ID",
@@ -36,7 +36,7 @@ const TOOL_VARIABLES: &[&str] = &[
     "LEDGER_VAULT",
 ];
 
-/// Variables that change a node's behavior in tests; only test builds have them.
+/// Environment variables for fault injection, available only in test builds.
 #[cfg(feature = "failpoints")]
 const TEST_VARIABLES: &[&str] = &[
     crate::test_hooks::DIAL_VARIABLE,
@@ -55,18 +55,18 @@ pub struct Setting {
     pub env: &'static str,
     /// Command-line flag without dashes; with underscores instead of dashes it is the TOML key.
     pub flag: &'static str,
-    /// Its value if nobody sets it.
+    /// Default value.
     pub default: DefaultValue,
-    /// What it means, with its unit.
+    /// Description, including the unit.
     pub doc: &'static str,
 }
 
 /// The default of a setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DefaultValue {
-    /// This value.
+    /// A literal default.
     Written(&'static str),
-    /// An empty value, from which the parser derives what these words say.
+    /// A default that the parser derives from an empty value. The text describes it.
     Derived(&'static str),
 }
 
@@ -111,7 +111,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Why a configuration is invalid.
+/// Configuration error.
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum ConfigError {
@@ -122,9 +122,9 @@ pub enum ConfigError {
         /// The most similar known key.
         suggestion: Option<String>,
     },
-    #[error("`{value}` is not a value of {flag} (from the {origin}): {reason}")]
+    #[error("invalid value `{value}` for {flag} (from the {origin}): {reason}")]
     BadValue { flag: &'static str, value: String, origin: Origin, reason: String },
-    #[error("cannot read the configuration file {path}: {source}")]
+    #[error("failed to read the configuration file {path}: {source}")]
     Unreadable { path: PathBuf, source: std::io::Error },
     #[error("the configuration file {path} is malformed: {reason}")]
     Malformed { path: PathBuf, reason: String },
@@ -153,7 +153,7 @@ impl RawConfig {
         }
         // Our names are valid UTF-8; foreign variables may contain anything.
         let named = environment.filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
-        // Present names come last, so that they override earlier ones.
+        // Current names come last, so that they override deprecated ones.
         let (earlier, present): (Vec<_>, Vec<_>) =
             named.partition(|(name, _)| name.starts_with(EARLIER_PREFIX));
         for (name, value) in earlier.into_iter().chain(present) {
@@ -175,7 +175,7 @@ impl RawConfig {
         (value, *origin)
     }
 
-    /// Every setting: its environment variable, its value, and where that came from.
+    /// Returns the environment variable, raw value and origin of every setting.
     pub fn written(&self) -> impl Iterator<Item = (&'static str, &str, Origin)> {
         SETTINGS.iter().filter_map(|setting| {
             let (value, origin) = self.values.get(setting.flag)?;
@@ -183,8 +183,8 @@ impl RawConfig {
         })
     }
 
-    /// Of which variables the operator should know, although they do not keep a node from starting: they look like settings but
-    /// are not, or have an earlier name.
+    /// Returns warnings about environment variables that look like settings but are unknown, or that have a deprecated
+    /// name. They do not prevent startup.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -192,16 +192,17 @@ impl RawConfig {
     fn take_variable(&mut self, name: &str, value: OsString) -> Result<(), ConfigError> {
         let present = earlier_setting(name);
         if let Some(present) = present {
-            let warning = format!("{name} is an earlier name of {present}; please rename it");
+            let warning = format!("{name} is deprecated; rename it to {present}");
             self.warnings.push(warning);
         }
         let known = present.unwrap_or(name);
         let Some(setting) = SETTINGS.iter().find(|setting| setting.env == known) else {
-            // It may have another origin: Kubernetes creates such variables for every service whose name begins like ours.
+            // Not an error, because Kubernetes creates such variables for every service whose name starts with
+            // `ledger`.
             if !is_foreign(name, &value.to_string_lossy()) {
                 let hint = present_name(name).map(|name| format!("; did you mean {name}?"));
                 let hint = hint.unwrap_or_default();
-                self.warnings.push(format!("{name} is no setting and is passed over{hint}"));
+                self.warnings.push(format!("ignoring unknown setting {name}{hint}"));
             }
             return Ok(());
         };
@@ -237,7 +238,7 @@ impl RawConfig {
                 toml::Value::String(text) => text,
                 toml::Value::Integer(number) => number.to_string(),
                 toml::Value::Boolean(flag) => flag.to_string(),
-                _ => return Err(malformed(format!("`{key}` must be text, a number or a flag"))),
+                _ => return Err(malformed(format!("`{key}` must be a string, an integer or a boolean"))),
             };
             self.set(setting.flag, value, Origin::File);
         }
@@ -261,11 +262,11 @@ impl RawConfig {
     }
 }
 
-/// What names of settings began with in earlier deployments.
+/// Prefix of setting names in legacy deployments.
 const EARLIER_PREFIX: &str = "INFERADB__LEDGER__";
 
-/// Earlier names without their prefix, and the settings that took their place. Every value of the one is a value of the
-/// other, and means the same: these variables are read.
+/// Legacy names without their prefix, and the settings that replace them. The values are compatible, so these variables
+/// are still read.
 const RENAMED: &[(&str, &str)] = &[
     ("ADVERTISE", "LEDGER_ADVERTISE_ADDR"),
     ("ADVERTISE_ADDR", "LEDGER_ADVERTISE_ADDR"),
@@ -278,8 +279,9 @@ const RENAMED: &[(&str, &str)] = &[
     ("METRICS_ADDR", "LEDGER_HTTP_ADDR"),
 ];
 
-/// Earlier names without their prefix, and the settings that took their place with other values: the peers were a domain or
-/// a file. They are not read, nor are names that stayed the same: zero for the earlier `BOOTSTRAP_EXPECT` meant to join.
+/// Legacy names without their prefix, whose replacements take different values: peers used to be a domain or a file.
+/// These variables are not read. Neither are legacy variables whose name is otherwise unchanged: a legacy
+/// `BOOTSTRAP_EXPECT` of zero meant "join".
 const REPLACED: &[(&str, &str)] = &[
     ("CLUSTER", "BOOTSTRAP_EXPECT"),
     ("DISCOVERY_DOMAIN", "LEDGER_HEADLESS_SERVICE"),
@@ -287,13 +289,13 @@ const REPLACED: &[(&str, &str)] = &[
     ("PEERS", "LEDGER_HEADLESS_SERVICE"),
 ];
 
-/// The setting whose earlier name a variable has, if its value means the same.
+/// Returns the current name of a legacy variable, if its value is compatible.
 fn earlier_setting(variable: &str) -> Option<&'static str> {
     let earlier = variable.strip_prefix(EARLIER_PREFIX)?;
     RENAMED.iter().find(|(name, _)| *name == earlier).map(|(_, present)| *present)
 }
 
-/// True of variables that are not ours, or that the tools or tests read.
+/// True if the variable belongs to other software, the CLI or the tests.
 fn is_foreign(name: &str, value: &str) -> bool {
     let ours = name.starts_with("LEDGER_") || name.starts_with(EARLIER_PREFIX);
     !ours
@@ -302,8 +304,8 @@ fn is_foreign(name: &str, value: &str) -> bool {
         || TEST_VARIABLES.contains(&name)
 }
 
-/// True of the variables that Kubernetes sets in every pod for a service called `ledger` or `ledger-something`: its
-/// address, its ports, and for each port a URL and its parts.
+/// True for the service link variables that Kubernetes injects into every pod for a service named `ledger` or
+/// `ledger-something`: its address, its ports, and a URL and its parts for each port.
 fn is_service_link(name: &str, value: &str) -> bool {
     let port = name.split_once("_PORT_").map_or("", |(_, port)| port);
     name.ends_with("_SERVICE_HOST")
@@ -319,7 +321,7 @@ fn unknown(key: String, origin: Origin, name: fn(&Setting) -> &'static str) -> C
     ConfigError::UnknownKey { key, origin, suggestion }
 }
 
-/// The variable that was probably meant: the one that took the place of this one, or a similar one.
+/// Suggests the intended variable: the replacement of a legacy name, or a similar name.
 fn present_name(variable: &str) -> Option<&'static str> {
     let name = without_prefix(variable);
     let renamed = RENAMED.iter().chain(REPLACED).find(|(earlier, _)| *earlier == name);
@@ -331,7 +333,7 @@ fn without_prefix(name: &str) -> &str {
     rest.unwrap_or(name)
 }
 
-/// The setting that was probably meant: at most every third character is wrong.
+/// Returns the most similar setting, if the edit distance is at most a third of the key's length.
 fn nearest(key: &str, name: fn(&Setting) -> &'static str) -> Option<&'static str> {
     let plain = |name: &str| without_prefix(name).replace('_', "-").to_lowercase();
     let key = plain(key);
@@ -341,12 +343,12 @@ fn nearest(key: &str, name: fn(&Setting) -> &'static str) -> Option<&'static str
     (distance <= (key.len() / 3).max(1)).then_some(name)
 }
 
-/// The machine's properties, from which defaults derive.
+/// Properties of the machine from which defaults are derived.
 #[derive(Clone, Copy, Debug)]
 pub struct Machine<'a> {
-    /// Its name.
+    /// Host name.
     pub host_name: &'a str,
-    /// Its name with a domain, if its hosts file has one.
+    /// Fully qualified name, if the hosts file has one.
     pub full_name: Option<&'a str>,
     /// Number of processors.
     pub processors: usize,
@@ -355,7 +357,7 @@ pub struct Machine<'a> {
 }
 
 impl Config {
-    /// How many of these connections, watches or streams one client address may have.
+    /// Returns the share of `all` connections, watches or streams that one client address may use.
     pub fn client_max(&self, all: usize) -> usize {
         (all * self.client_share_percent / 100).max(1)
     }

@@ -1,6 +1,4 @@
-//! Parsers of the settings' values. Each returns what is expected instead of an invalid value.
-//!
-//! Owns the forms of values that several settings share. Must never read anything but the text.
+//! Pure parsers for setting values. Each error describes the expected value.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,10 +9,10 @@ use ledger_proof::Threshold;
 use ledger_shard::DriverMode;
 use ledger_types::check_name;
 
-/// Longest retention of a deleted vault's data in seconds: a hundred years.
+/// Maximum retention period of a deleted vault's data, in seconds: a hundred years.
 const RETENTION_SECONDS_MAX: u64 = 3_155_760_000;
 
-/// A whole number in this range, of any integer type.
+/// Parses an integer in `min..=max`.
 pub(super) fn number<T: TryFrom<u64>>(text: &str, min: u64, max: u64) -> Result<T, String> {
     let number = text.parse().ok().filter(|number| (min..=max).contains(number));
     number
@@ -22,12 +20,12 @@ pub(super) fn number<T: TryFrom<u64>>(text: &str, min: u64, max: u64) -> Result<
         .ok_or_else(|| format!("expected a whole number from {min} to {max}"))
 }
 
-/// An amount of memory, from a mebibyte to a tebibyte.
+/// Parses a memory size in bytes, from 1 MiB to 1 TiB.
 pub(super) fn bytes<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
     number(text, 1 << 20, 1 << 40)
 }
 
-/// The value, or this default if it is empty.
+/// Parses `text`, or returns `default` if it is empty.
 pub(super) fn or_default<T>(
     text: &str,
     default: T,
@@ -36,7 +34,7 @@ pub(super) fn or_default<T>(
     if text.is_empty() { Ok(default) } else { parse(text) }
 }
 
-/// The value, or `None` if it is empty.
+/// Parses `text`, or returns `None` if it is empty.
 pub(super) fn optional<T>(
     text: &str,
     parse: impl FnOnce(&str) -> Result<T, String>,
@@ -44,19 +42,19 @@ pub(super) fn optional<T>(
     or_default(text, None, |text| parse(text).map(Some))
 }
 
-/// A number of threads; at least one by default.
+/// Parses a thread count. The default is at least 1.
 pub(super) fn threads(text: &str, default: usize) -> Result<usize, String> {
     or_default(text, default.max(1), |text| number(text, 1, 1024))
 }
 
-/// A name as the cluster's metadata allows it. `flag` is for the error.
+/// Validates a name against the rules of the cluster metadata. `flag` is used in the error.
 pub(super) fn checked_name(flag: &'static str, text: &str) -> Result<String, String> {
     check_name(flag, text).map_err(|error| error.to_string())?;
     Ok(text.to_owned())
 }
 
-/// Parses the cosignature threshold of a new cluster. Errors: a voter set could not meet it. All founders vote in the
-/// metadata shard, and as many of them in a shard as it has replicas.
+/// Parses the cosignature threshold of a new cluster. Fails if some voter set could not meet it: all initial members
+/// vote in the metadata shard, but a data shard has only `replicas` voters.
 pub(super) fn note_threshold(
     text: &str,
     founders: usize,
@@ -67,7 +65,8 @@ pub(super) fn note_threshold(
     match text {
         "majority" => Ok(Threshold::Majority),
         "all" if replicas < founders => Err(format!(
-            "a shard has {replicas} replicas and the directory {founders}: `all` needs as many of both"
+            "`all` needs equal voter counts, but a data shard has {replicas} replicas and the metadata shard has \
+             {founders}"
         )),
         "all" => Ok(fixed(founders)),
         _ => number(text, 1, founders.min(replicas)).map(fixed).map_err(|reason| {
@@ -76,7 +75,7 @@ pub(super) fn note_threshold(
     }
 }
 
-/// A time in seconds, or `never`.
+/// Parses a duration in seconds, or `never`.
 pub(super) fn seconds_or_never(text: &str) -> Result<Option<Duration>, String> {
     if text == "never" {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Precedence, errors and validation of the settings.
+//! Tests for the precedence, validation and error messages of settings.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn configured(flags: &[(&str, &str)]) -> Result<Config, ConfigError> {
 }
 
 #[test]
-fn caches_follow_the_memory_unless_they_are_set() {
+fn cache_sizes_default_to_share_of_memory() {
     let config = configured(&[("tree-cache-bytes", "1048576")]).expect("valid");
     assert_eq!((config.tree_cache_bytes, config.block_cache_bytes), (1 << 20, 984 << 20));
     let error = configured(&[("tree-cache-bytes", "1023")]).expect_err("too small").to_string();
@@ -29,7 +29,7 @@ fn caches_follow_the_memory_unless_they_are_set() {
 }
 
 #[test]
-fn flags_go_before_environment_and_environment_before_defaults() {
+fn precedence_is_flags_then_environment_then_defaults() {
     let raw = gather(&[("shards", "4")], &[("LEDGER_SHARDS", "2"), ("BOOTSTRAP_EXPECT", "1")])
         .expect("known settings");
     assert_eq!(raw.get("shards"), ("4", Origin::Flag));
@@ -41,26 +41,26 @@ fn flags_go_before_environment_and_environment_before_defaults() {
 
 /// The warnings about ignored variables.
 fn warnings(env: &[(&str, &str)]) -> Vec<String> {
-    let raw = gather(&[], env).expect("no variable of others stops a node");
+    let raw = gather(&[], env).expect("unknown variables are not an error");
     raw.warnings().to_vec()
 }
 
 #[test]
-fn unknown_flags_are_refused_and_unknown_variables_passed_over() {
+fn unknown_flag_fails_and_unknown_variable_warns() {
     let error = gather(&[("data-dri", "x")], &[]).expect_err("unknown");
     assert!(error.to_string().contains("`data-dir`"), "{error}");
     let said = warnings(&[("LEDGER_SHARD", "4")]);
     assert_eq!(
         said,
-        ["LEDGER_SHARD is no setting and is passed over; did you mean LEDGER_SHARDS?"]
+        ["ignoring unknown setting LEDGER_SHARD; did you mean LEDGER_SHARDS?"]
     );
     let said = warnings(&[("LEDGER_FOO", "4"), ("LEDGER_HTTP_PORT", "9090")]);
-    assert_eq!(said[0], "LEDGER_FOO is no setting and is passed over");
-    assert_eq!(said.len(), 2, "a port that is no link may be a mistake");
+    assert_eq!(said[0], "ignoring unknown setting LEDGER_FOO");
+    assert_eq!(said.len(), 2, "a port variable that is not a service link may be a mistake");
 }
 
 #[test]
-fn variables_of_earlier_deployments_are_read_and_reported_with_their_present_names() {
+fn legacy_variables_are_read_with_deprecation_warning() {
     for (earlier, present) in [
         ("DATA_DIR", "LEDGER_DATA_DIR"),
         ("LISTEN_ADDR", "LEDGER_LISTEN_ADDR"),
@@ -71,7 +71,7 @@ fn variables_of_earlier_deployments_are_read_and_reported_with_their_present_nam
             let raw = gather(&[], environment).expect("it is known");
             assert_eq!(
                 raw.warnings(),
-                [format!("{name} is an earlier name of {present}; please rename it")]
+                [format!("{name} is deprecated; rename it to {present}")]
             );
             let value = raw.written().find(|(env, ..)| *env == present);
             value.map(|(_, value, origin)| (value.to_owned(), origin))
@@ -81,7 +81,7 @@ fn variables_of_earlier_deployments_are_read_and_reported_with_their_present_nam
         assert_eq!(
             value_of(&[(present, "y"), (&name, "x")]),
             value("y"),
-            "the present name counts"
+            "the current name takes precedence"
         );
     }
     for (earlier, present) in RENAMED.iter().chain(REPLACED) {
@@ -90,20 +90,20 @@ fn variables_of_earlier_deployments_are_read_and_reported_with_their_present_nam
 }
 
 #[test]
-fn variables_of_earlier_deployments_with_other_values_are_passed_over() {
+fn legacy_variables_with_incompatible_values_are_ignored() {
     let hint = "; did you mean LEDGER_HEADLESS_SERVICE?";
     for earlier in ["DISCOVERY_DOMAIN", "PEERS"] {
         let name = format!("INFERADB__LEDGER__{earlier}");
-        let expected = format!("{name} is no setting and is passed over{hint}");
+        let expected = format!("ignoring unknown setting {name}{hint}");
         assert_eq!(warnings(&[(name.as_str(), "ledger.default.svc")]), [expected]);
     }
     let gone = "INFERADB__LEDGER__BOOTSTRAP_TIMEOUT_SECS";
     let said = warnings(&[(gone, "120"), ("INFERADB__CONTROL__PORT", "1")]);
-    assert_eq!(said, [format!("{gone} is no setting and is passed over")]);
+    assert_eq!(said, [format!("ignoring unknown setting {gone}")]);
 }
 
 #[test]
-fn what_kubernetes_adds_for_services_is_no_mistake() {
+fn kubernetes_service_links_cause_no_warning() {
     let mut links = vec![("HOME".to_owned(), "/")];
     for service in ["LEDGER", "LEDGER_CLIENT", "LEDGER_HTTP_ADDR"] {
         links.push((format!("{service}_SERVICE_HOST"), "10.0.0.1"));
@@ -120,19 +120,19 @@ fn what_kubernetes_adds_for_services_is_no_mistake() {
 
 #[cfg(unix)]
 #[test]
-fn a_variable_that_is_no_text_matters_only_if_it_is_a_setting() {
+fn non_utf8_variable_fails_only_if_it_is_a_setting() {
     use std::os::unix::ffi::OsStringExt as _;
     let latin = || OsString::from_vec(b"caf\xe9".to_vec());
     let gather = |name: OsString| RawConfig::gather(&[], [(name, latin())].into_iter(), None);
     for name in ["SOMEBODY".into(), "LEDGER_PORT".into(), latin()] {
-        gather(name).expect("passed over");
+        gather(name).expect("ignored");
     }
-    let error = gather("LEDGER_DATA_DIR".into()).expect_err("no text").to_string();
+    let error = gather("LEDGER_DATA_DIR".into()).expect_err("not UTF-8").to_string();
     assert!(error.contains("data-dir") && error.contains("UTF-8"), "{error}");
 }
 
 #[test]
-fn what_tests_may_change_is_no_setting_of_other_builds() {
+fn test_variables_are_known_only_with_failpoints() {
     for name in ["LEDGER_TEST_DIAL", "LEDGER_TEST_POINTS"] {
         assert_eq!(warnings(&[(name, "x")]).is_empty(), cfg!(feature = "failpoints"), "{name}");
     }
@@ -140,7 +140,7 @@ fn what_tests_may_change_is_no_setting_of_other_builds() {
 }
 
 #[test]
-fn files_are_read_and_their_keys_checked() {
+fn config_file_is_read_and_unknown_keys_rejected() {
     let folder = tempfile::tempdir().expect("a directory");
     let path = folder.path().join("ledger.toml");
     std::fs::write(&path, "shards = 3\npeers = \"a:1, b:2\"\n").expect("written");
@@ -155,7 +155,7 @@ fn files_are_read_and_their_keys_checked() {
 }
 
 #[test]
-fn deleted_vaults_are_kept_for_a_time_or_for_ever() {
+fn deleted_retention_accepts_seconds_or_never() {
     let retention = |value| {
         configured(&[("deleted-retention-s", value)]).map(|config| config.deleted_retention)
     };
@@ -165,13 +165,13 @@ fn deleted_vaults_are_kept_for_a_time_or_for_ever() {
     assert_eq!(retention("86400").expect("legal"), days(1));
     assert_eq!(retention("never").expect("legal"), None);
     for wrong in ["", "-1", "30d", "99999999999"] {
-        let error = retention(wrong).expect_err("no time").to_string();
+        let error = retention(wrong).expect_err("invalid duration").to_string();
         assert!(error.contains("deleted-retention-s") && error.contains("never"), "{error}");
     }
 }
 
 #[test]
-fn a_note_threshold_can_be_met_by_every_voter_set() {
+fn note_threshold_must_be_reachable_by_every_voter_set() {
     let read = |value: &str, founders: &str, replicas: &str| {
         let flags = [
             ("note-threshold", value),
@@ -197,7 +197,7 @@ fn a_note_threshold_can_be_met_by_every_voter_set() {
 }
 
 #[test]
-fn bad_values_name_setting_and_origin() {
+fn invalid_value_error_names_setting_and_origin() {
     let raw = gather(&[], &[("LEDGER_LISTEN_ADDR", "localhost")]).expect("known");
     let error = Config::from_raw(&raw, machine("host", 2)).expect_err("no port").to_string();
     assert!(error.contains("listen-addr") && error.contains("environment"), "{error}");
@@ -214,14 +214,14 @@ fn bad_values_name_setting_and_origin() {
 }
 
 #[test]
-fn one_client_gets_a_share_but_never_nothing() {
+fn client_share_is_at_least_one() {
     let config = configured(&[("client-share-percent", "25")]).expect("valid");
     assert_eq!([320, 2].map(|all| config.client_max(all)), [80, 1]);
 }
 
-/// The table of the operators' page is made from the settings. `UPDATE_SETTINGS=1` writes it.
+/// The settings table in the deployment guide is generated from `SETTINGS`. Run with `UPDATE_SETTINGS=1` to update it.
 #[test]
-fn the_operators_page_has_the_table() {
+fn settings_table_in_docs_is_up_to_date() {
     const MARKS: [&str; 2] = ["<!-- settings:begin -->\n", "<!-- settings:end -->"];
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations/deployment.md");
     let page = std::fs::read_to_string(&path).expect("the page exists");
@@ -244,7 +244,7 @@ fn the_operators_page_has_the_table() {
 }
 
 #[test]
-fn a_pod_derives_its_address_and_its_service() {
+fn pod_derives_advertise_address_and_headless_service() {
     let config = |environment: &[(&str, &str)], full_name| {
         let raw = gather(&[], environment).expect("known");
         Config::from_raw(&raw, Machine { full_name, ..machine("dev-ledger-2", 2) }).expect("valid")

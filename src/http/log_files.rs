@@ -1,7 +1,7 @@
-//! Vaults' block logs over HTTP, in the C2SP `tlog-tiles` layout below `/log/`.
+//! Serves the block logs of vaults over HTTP, in the C2SP `tlog-tiles` layout under `/log/`.
 //!
-//! Owns status codes, headers and the limit on concurrent requests, so that probes and metrics are answered however
-//! many monitors there are. Must never read a log itself, nor accept a second path for the same file.
+//! This module maps results to status codes and cache headers, and leaves reading the logs to the API layer. Concurrent
+//! requests are limited, so that log monitors cannot starve probes and metrics. Each file has exactly one path.
 
 use std::fmt::Display;
 
@@ -15,7 +15,7 @@ use super::{HttpState, PLAIN_TYPE};
 use crate::api::LogFileError;
 
 pub(super) const LOG_PREFIX: &str = "/log/";
-/// Most concurrent requests for log files.
+/// Maximum number of concurrent requests for log files.
 pub(super) const LOG_REQUESTS_MAX: usize = 32;
 
 const BYTES_TYPE: &str = "application/octet-stream";
@@ -25,18 +25,18 @@ const CACHE_FULL: &str = "public, max-age=31536000, immutable";
 const CACHE_PARTIAL: &str = "public, max-age=60";
 const CACHE_CHECKPOINT: &str = "no-cache";
 pub(super) const CACHE_NOTHING: &str = "no-store";
-/// Seconds after which a temporary failure may be over.
+/// Value of the `Retry-After` header for transient failures, in seconds.
 const RETRY_AFTER_SECONDS: &str = "1";
 
 pub(super) async fn file(State(served): State<HttpState>, uri: Uri) -> Response {
-    // The raw path: each file has exactly one name, and escapes would add more.
+    // Use the raw path: percent-decoding would give a file more than one name.
     let path = uri.path().strip_prefix(LOG_PREFIX).unwrap_or_default();
     let path = match LogPath::parse(path) {
         Ok(path) => path,
         Err(error) => return refused(StatusCode::BAD_REQUEST, &error),
     };
     let Ok(_permit) = served.log_requests.try_acquire() else {
-        let reason = "this node serves as many requests for logs as it may";
+        let reason = "too many concurrent requests for log files; retry later";
         return refused(StatusCode::SERVICE_UNAVAILABLE, &reason);
     };
     match Box::pin(served.api.log_file(path)).await {
@@ -68,7 +68,7 @@ pub(super) fn failed(error: LogFileError) -> Response {
     refused(status, &error)
 }
 
-/// The HTTP status of a service error. A temporary one is 503.
+/// Maps a gRPC status code to an HTTP status. Transient errors become 503.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::NotFound => StatusCode::NOT_FOUND,
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_never_changes_is_cached_for_long() {
+    fn cache_control_is_long_only_for_full_tiles() {
         let cases = [
             ("checkpoint", PLAIN_TYPE, CACHE_CHECKPOINT),
             ("tile/0/000", BYTES_TYPE, CACHE_FULL),
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_whether_to_come_again() {
+    fn errors_have_retry_after_only_if_transient() {
         let vault = VaultRef::new(1, 2);
         let cases = [
             (LogFileError::NotHere(vault), 404),

@@ -1,7 +1,7 @@
-//! The HTTP listener: metrics, probes, vaults' logs for monitors, and a page for people, over HTTP/1 only.
+//! The HTTP/1 listener: metrics, health probes, block logs for monitors, and the web page.
 //!
-//! Owns the paths and their responses. Must never change anything, and must never let monitors' requests delay probes
-//! and metrics: these must answer while everything else is in trouble.
+//! All endpoints are read-only. Probes and metrics must respond even when the rest of the node is unhealthy, so
+//! requests from log monitors are never allowed to delay them.
 
 mod log_files;
 mod page;
@@ -29,10 +29,10 @@ use crate::limits::latest::Latest;
 use crate::listener::connections::{Acceptor, Caller, Side};
 use crate::metrics::RequestMetrics;
 
-/// The format that Prometheus scrapes.
+/// Content type of the Prometheus text format.
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 const PLAIN_TYPE: &str = "text/plain; charset=utf-8";
-/// What everybody sees of a closed cluster.
+/// Paths that stay public when authorization is enabled.
 const OPEN_PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
 
 #[derive(Clone)]
@@ -44,7 +44,7 @@ struct HttpState {
     scrapes: Latest<Bytes>,
 }
 
-/// Serves metrics, probes and logs of the api's node until `shutdown` completes.
+/// Serves the HTTP endpoints of a node until `shutdown` completes.
 pub async fn serve(
     api: Api,
     metrics: Arc<RequestMetrics>,
@@ -85,8 +85,8 @@ impl Connected<IncomingStream<'_, Acceptor>> for ConnectedCaller {
     }
 }
 
-/// Marks a connection as busy while a request is answered. One that sends half a request and waits counts as idle, and
-/// may be evicted.
+/// Marks a connection as busy while a request is being served. A connection with only a partial request counts as idle,
+/// and may be evicted.
 async fn mark(
     ConnectInfo(ConnectedCaller(caller)): ConnectInfo<ConnectedCaller>,
     request: Request,
@@ -98,17 +98,18 @@ async fn mark(
     }
 }
 
-/// Shows only what probes and Prometheus need while the cluster is closed: nobody proves here who they are.
+/// Restricts the listener to probes and metrics while authorization is enabled, because it does not authenticate
+/// clients.
 async fn hide(State(api): State<Api>, request: Request, next: Next) -> Response {
     if !api.is_open() && !OPEN_PATHS.contains(&request.uri().path()) {
-        let reason = "the cluster is closed, and this port asks nobody who they are\n";
+        let reason = "authorization is enabled, and the HTTP listener does not authenticate clients\n";
         return (StatusCode::FORBIDDEN, [(header::CONTENT_TYPE, PLAIN_TYPE)], reason)
             .into_response();
     }
     next.run(request).await
 }
 
-/// Keeps probing the log; the liveness check uses the result.
+/// Periodically probes the Raft log for the liveness check.
 async fn probe_liveness(slot: Arc<NodeSlot>) {
     let mut interval = tokio::time::interval(LIVENESS_PROBE_INTERVAL);
     loop {
@@ -117,7 +118,7 @@ async fn probe_liveness(slot: Arc<NodeSlot>) {
     }
 }
 
-/// Reads all metrics, among them the sizes of all files of the store, once for all who wait.
+/// Renders all metrics. Concurrent scrapes share one rendering, because it reads the size of every file in the store.
 async fn scrape(State(served): State<HttpState>) -> Response {
     let HttpState { slot, metrics, scrapes, .. } = served;
     let rendering = async move {
@@ -138,7 +139,7 @@ async fn ready(State(served): State<HttpState>, RawQuery(query): RawQuery) -> Re
     report(&served.slot.readiness(), is_verbose(query.as_deref()))
 }
 
-/// `?verbose`, alone or with a value, among other parameters.
+/// True if the query has a `verbose` parameter, with or without a value.
 fn is_verbose(query: Option<&str>) -> bool {
     let mut parameters = query.unwrap_or_default().split('&');
     parameters.any(|parameter| parameter.split('=').next() == Some("verbose"))
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn probes_answer_before_there_is_a_node() {
+    async fn probes_respond_before_bootstrap() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let slot = NodeSlot::new();
@@ -222,7 +223,7 @@ mod tests {
         serving.await.unwrap().unwrap();
     }
 
-    /// Checks the page for people before there is a node: it says so.
+    /// Checks that the web page is served before bootstrap, and reports that state.
     async fn assert_page_is_there(address: std::net::SocketAddr) {
         let page = get_text(address, "/").await;
         assert!(
@@ -232,14 +233,14 @@ mod tests {
         for header in ["content-security-policy: default-src 'none'; ", "cache-control: no-cache"] {
             assert!(page.contains(&format!("\r\n{header}")), "{page}");
         }
-        // Everything that the page names is in the program.
+        // Every file that the page references is embedded in the binary.
         let named = page.split(['"', '\'']).filter(|name| name.starts_with("page/"));
         for file in named.chain(["page/proof.mjs", "page/verifier.mjs"]) {
             let answer = get_text(address, &format!("/{file}")).await;
             assert!(answer.starts_with("HTTP/1.1 200"), "{file}: {answer}");
             assert!(
                 !answer.contains("://") || file.ends_with(".svg"),
-                "{file} names another place"
+                "{file} references an external URL"
             );
         }
         let cluster = get_text(address, "/page/cluster").await;
@@ -247,20 +248,20 @@ mod tests {
         for path in ["/page/vaults", "/page/blocks", "/page/trust", "/page/proof/1/1"] {
             let answer = get_text(address, path).await;
             assert!(answer.starts_with("HTTP/1.1 503"), "{path}: {answer}");
-            assert!(answer.ends_with("it belongs to no cluster yet\n"), "{path}: {answer}");
+            assert!(answer.ends_with("it has not joined a cluster yet\n"), "{path}: {answer}");
             assert!(ask(address, "POST", path).await.starts_with("HTTP/1.1 405"), "{path}");
         }
         assert!(get_text(address, "/page/proof/1/x").await.starts_with("HTTP/1.1 400"));
     }
 
-    /// Checks the responses about logs before there is a node, and that only reads are allowed.
+    /// Checks the responses for log files before bootstrap, and that only read methods are allowed.
     async fn assert_logs_are_refused(address: std::net::SocketAddr) {
         let log = "/log/ns/0/vault/0/0";
         for file in ["checkpoint", "tile/0/000", "tile/entries/000.p/7"] {
             let answer = get_text(address, &format!("{log}/{file}")).await;
             assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
             assert!(answer.contains("\r\nretry-after: 1\r\n"), "{answer}");
-            assert!(answer.ends_with("it belongs to no cluster yet\n"), "{answer}");
+            assert!(answer.ends_with("it has not joined a cluster yet\n"), "{answer}");
             let head = ask(address, "HEAD", &format!("{log}/{file}")).await;
             assert!(head.starts_with("HTTP/1.1 503") && head.ends_with("\r\n\r\n"), "{head}");
             for method in ["POST", "PUT", "DELETE", "PATCH"] {
@@ -270,11 +271,11 @@ mod tests {
             }
         }
         for (file, reason) in [
-            ("tile/00/000", "a tile's level is a number from 0 to 63"),
-            ("tile/0/00%30", "a tile's number is below 2^64"),
-            ("tile/0/000.p/256", "a partial tile's width is a number from 1 to 255"),
-            ("tile/0/000/../001", "a tile's number is below 2^64"),
-            ("checkpoint/", "a log has checkpoint, "),
+            ("tile/00/000", "tile level must be 0 to 63"),
+            ("tile/0/00%30", "tile index must be below 2^64"),
+            ("tile/0/000.p/256", "partial tile width must be 1 to 255"),
+            ("tile/0/000/../001", "tile index must be below 2^64"),
+            ("checkpoint/", "log file must be checkpoint, "),
         ] {
             let answer = get_text(address, &format!("{log}/{file}")).await;
             assert!(answer.starts_with("HTTP/1.1 400"), "{file}: {answer}");
@@ -282,13 +283,13 @@ mod tests {
         }
         let answer = get_text(address, "/log/other").await;
         assert!(
-            answer.starts_with("HTTP/1.1 400") && answer.contains("a log is named"),
+            answer.starts_with("HTTP/1.1 400") && answer.contains("log path must start with"),
             "{answer}"
         );
     }
 
     #[test]
-    fn verbose_is_found_among_parameters() {
+    fn verbose_parameter_is_detected() {
         assert!(is_verbose(Some("verbose")));
         assert!(is_verbose(Some("a=b&verbose=1")));
         assert!(!is_verbose(Some("a=verbose")));

@@ -1,7 +1,7 @@
-//! The page for people at `/`: its files, which are part of the program, and what they show, as JSON.
+//! The web page at `/`: its embedded static files, and the JSON endpoints under `/page/`.
 //!
-//! Owns the paths below `/page/`, and how much work all visitors together can cause. Must never change anything, nor
-//! show what a vault contains.
+//! Concurrency limits and short-lived caches bound the load that visitors can cause. The page is read-only, and never
+//! shows the content of a vault.
 
 mod cluster;
 mod files;
@@ -26,20 +26,20 @@ use crate::error::Failure;
 use crate::limits::latest::Latest;
 use cluster::Survey;
 
-/// Most concurrent requests for what the page shows. One that finds nothing recent waits for others that do the same.
-/// With proofs and log files they leave some connections to probes even where the listener has only 64.
+/// Maximum number of concurrent requests for page data. Requests that miss the cache are coalesced. Together with
+/// proofs and log files, this leaves connections for probes even if the listener has only 64.
 const REQUESTS_MAX: usize = 24;
-/// Most concurrent proofs: each asks the leaders of two shards, and may need signatures.
+/// Maximum number of concurrent proof requests. Each queries the leaders of two shards, and may need signatures.
 const PROOFS_MAX: usize = 4;
-/// How old an answer about all nodes may be. Each asks every node.
+/// Cache lifetime of the cluster status. Each refresh queries every node.
 const CLUSTER_AGE_MAX: Duration = Duration::from_secs(2);
 const VAULTS_AGE_MAX: Duration = Duration::from_secs(2);
-/// How old the list of the newest blocks may be.
+/// Cache lifetime of the list of latest blocks.
 const BLOCKS_AGE_MAX: Duration = Duration::from_millis(500);
 
 const JSON_TYPE: &str = "application/json";
 const BYTES_TYPE: &str = "application/octet-stream";
-/// Nothing but the page's own files: no text that somebody stored can become a script.
+/// Content security policy that allows only the page's own files, so that stored text cannot run as a script.
 const CONTENT_RULES: &str = "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; style-src 'self'; \
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -49,7 +49,7 @@ struct Page {
     shared: Arc<Shared>,
 }
 
-/// What all visitors use together.
+/// Limits and caches shared by all visitors.
 struct Shared {
     requests: Semaphore,
     proofs: Semaphore,
@@ -77,7 +77,7 @@ pub(super) fn router<S: Clone + Send + Sync + 'static>(api: Api) -> Router<S> {
         .with_state(Page { api, shared })
 }
 
-/// Tells the browser what it must not do with a response.
+/// Adds security headers to a response.
 pub(super) async fn guard(mut response: Response) -> Response {
     let headers = response.headers_mut();
     for (name, value) in [
@@ -97,7 +97,7 @@ async fn show_cluster(State(page): State<Page>) -> Response {
     sent(JSON_TYPE, page.shared.cluster.get(made).await)
 }
 
-/// The first vaults, or with `?after=` those after a page.
+/// Returns the first page of vaults, or the page after the token in `?after=`.
 async fn show_vaults(State(page): State<Page>, RawQuery(query): RawQuery) -> Response {
     let Some(_permit) = permit(&page.shared.requests) else { return too_many() };
     let query = query.unwrap_or_default();
@@ -146,7 +146,7 @@ fn permit(requests: &Semaphore) -> Option<SemaphorePermit<'_>> {
 }
 
 fn too_many() -> Response {
-    let reason = "this node serves as many visitors as it may";
+    let reason = "too many concurrent requests for the web page; retry later";
     refused(StatusCode::SERVICE_UNAVAILABLE, &reason)
 }
 

@@ -1,6 +1,6 @@
-//! The one way to make a metric: its name, its help text and its labels in one call, which also registers it.
+//! Wrapper around a `prometheus` registry that creates and registers a metric in one call.
 //!
-//! Owns a registry of the `prometheus` crate. Must never have two metrics of one name.
+//! All metrics are created through it. Registering two metrics with the same name panics.
 
 use std::collections::HashMap;
 
@@ -10,48 +10,48 @@ use prometheus::{
     Counter, Gauge, GaugeVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
 };
 
-/// Metrics of one registry. `counter`, `gauge` and their forms with labels return a metric that changes while the node
-/// works. The `read_` functions are for values that something else counts: they make a metric for one scrape.
+/// The metrics of one registry. `counter`, `gauge` and their labeled variants return a long-lived metric to update. The
+/// `read_` functions export a value that is counted elsewhere, for a single scrape.
 #[derive(Clone, Debug, Default)]
 pub struct MetricSet(Registry);
 
 impl MetricSet {
-    /// A counter, at zero.
+    /// Registers a counter.
     pub fn counter(&self, name: &str, help: &str) -> IntCounter {
         self.register(IntCounter::new(name, help))
     }
 
-    /// A gauge, at zero.
+    /// Registers a gauge.
     pub fn gauge(&self, name: &str, help: &str) -> IntGauge {
         self.register(IntGauge::new(name, help))
     }
 
-    /// Counters with labels.
+    /// Registers a counter with labels.
     pub fn counters(&self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
         self.register(IntCounterVec::new(Opts::new(name, help), labels))
     }
 
-    /// Gauges with labels.
+    /// Registers a gauge with labels.
     pub fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
         self.register(IntGaugeVec::new(Opts::new(name, help), labels))
     }
 
-    /// A counter with this value.
+    /// Exports a counter with the given value.
     pub fn read_counter(&self, name: &str, help: &str, value: u64) {
         self.counter(name, help).inc_by(value);
     }
 
-    /// A counter of seconds, with this value in nanoseconds.
+    /// Exports a counter in seconds, from a value in nanoseconds.
     pub fn read_seconds(&self, name: &str, help: &str, value_ns: u64) {
         self.register(Counter::new(name, help)).inc_by(value_ns as f64 / 1e9);
     }
 
-    /// A gauge with this value.
+    /// Exports a gauge with the given value.
     pub fn read_gauge(&self, name: &str, help: &str, value: f64) {
         self.register(Gauge::new(name, help)).set(value);
     }
 
-    /// A counter for each value of a label.
+    /// Exports a counter with one series per label value.
     pub fn read_counters(
         &self,
         name: &str,
@@ -65,7 +65,7 @@ impl MetricSet {
         }
     }
 
-    /// A gauge for each value of a label.
+    /// Exports a gauge with one series per label value.
     pub fn read_gauges<L: ToString>(
         &self,
         name: &str,
@@ -79,27 +79,27 @@ impl MetricSet {
         }
     }
 
-    /// A histogram of observations that were counted in powers of two: `counts[i]` is the number of those from `2^i` to
-    /// `2^(i+1)-1`, the last one also has all larger ones. The sum is a lower bound.
+    /// Exports a histogram with power-of-two buckets: `counts[i]` is the number of observations from `2^i` to
+    /// `2^(i+1)-1`, and the last bucket includes all larger ones. The sum is a lower bound.
     pub fn read_histogram(&self, name: &str, help: &str, counts: &[u64]) {
         let desc = Desc::new(name.to_owned(), help.to_owned(), Vec::new(), HashMap::new());
         self.register(desc.map(|desc| ReadHistogram { desc, counts: counts.to_vec() }));
     }
 
-    /// Adds a metric that was just made, or one that exists already.
+    /// Registers a metric and returns it. Panics if it is invalid or its name is taken.
     pub fn register<M: Collector + Clone + 'static>(&self, metric: prometheus::Result<M>) -> M {
         let metric = metric.expect("the name and the labels are legal");
         self.0.register(Box::new(metric.clone())).expect("no other metric has this name");
         metric
     }
 
-    /// Every metric that has a value.
+    /// Collects all metric families that have a value.
     pub(super) fn gather(&self) -> Vec<MetricFamily> {
         self.0.gather()
     }
 }
 
-/// A histogram that something else counted.
+/// Collector for a histogram that is counted elsewhere.
 #[derive(Clone)]
 struct ReadHistogram {
     desc: Desc,

@@ -1,8 +1,8 @@
-//! Prometheus metrics of the node, and the text of a scrape.
+//! Prometheus metrics of the node.
 //!
-//! Every metric is made by [`MetricSet`]. Those of requests, streams and connections are counted as they happen and
-//! live as long as the process; `context::sample` reads all others for each scrape. Must never have a label per vault
-//! or namespace: only shards, methods and fixed words.
+//! Every metric is created through [`MetricSet`]. Request, stream and connection metrics are updated as events happen
+//! and live as long as the process; `context::sample` reads all others on each scrape. To bound cardinality, labels
+//! hold only shards, methods and fixed values, never vaults or namespaces.
 
 mod metric_set;
 mod shards;
@@ -29,7 +29,7 @@ const DURATION_BUCKETS_SECONDS: [f64; 17] = [
 
 /// Paths with their own duration histogram besides those in `ledger_proto::method`.
 const HEALTH_PATHS: [&str; 2] = ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
-/// Label of everything else.
+/// Method label for all other paths.
 const OTHER_METHOD: &str = "other";
 
 /// Counters of the slots for one kind of stream.
@@ -37,7 +37,7 @@ const OTHER_METHOD: &str = "other";
 pub struct PlaceMetrics {
     /// Slots in use.
     pub open: IntGauge,
-    /// Streams refused because no slot was free.
+    /// Streams rejected because no slot was free.
     pub refused: IntCounter,
 }
 
@@ -46,32 +46,32 @@ pub struct PlaceMetrics {
 pub struct ListenerMetrics {
     /// Open connections.
     pub open: IntGauge,
-    /// Connections closed at once because there was no room and none was idle.
+    /// Connections rejected because the limit was reached and no connection was idle.
     pub refused: IntCounter,
     /// Idle connections evicted to make room for others.
     pub displaced: IntCounter,
     /// Connections that did not complete their handshake in time.
     pub silent: IntCounter,
-    /// Number of times that the system had no descriptor or memory left for a connection.
+    /// Times that accepting was paused because the system ran out of file descriptors or memory.
     pub pauses: IntCounter,
     /// Bytes held by requests of clients and of nodes.
     pub request_bytes: [IntGauge; 2],
-    /// Requests refused before any work was done for them.
+    /// Requests rejected before processing.
     pub refusals: RefusalMetrics,
 }
 
-/// Requests refused before any work was done for them.
+/// Counters of requests rejected before processing, by reason.
 #[derive(Clone, Debug)]
 pub struct RefusalMetrics {
-    /// Requests and answers without memory.
+    /// Requests and responses that exceeded the memory limit.
     pub memory: IntCounter,
     /// Requests with too much metadata.
     pub metadata: IntCounter,
-    /// Messages that did not arrive completely in time.
+    /// Messages that were not fully received before the timeout.
     pub late: IntCounter,
-    /// Messages of other nodes with a wrong checksum.
+    /// Peer messages with a checksum mismatch.
     pub damaged: IntCounter,
-    /// Requests that their sender may not make.
+    /// Requests that the sender is not authorized to make.
     pub permission: IntCounter,
 }
 
@@ -79,9 +79,9 @@ pub struct RefusalMetrics {
 #[derive(Debug)]
 pub struct RequestMetrics {
     set: MetricSet,
-    /// By request path, such as `/ledger.v1.WriteService/Write`.
+    /// Duration histograms by request path, such as `/ledger.v1.WriteService/Write`.
     pub durations: HashMap<&'static str, Histogram>,
-    /// Those of all other paths.
+    /// Duration histogram of all other paths.
     pub other_durations: Histogram,
     /// Slots for watches, including forwarded ones.
     pub watches: PlaceMetrics,
@@ -105,7 +105,7 @@ impl Default for RequestMetrics {
 }
 
 impl RequestMetrics {
-    /// All counters at zero.
+    /// Creates and registers all metrics.
     pub fn new() -> RequestMetrics {
         let options = HistogramOpts::new(
             "ledger_request_duration_seconds",
@@ -120,7 +120,7 @@ impl RequestMetrics {
         set.register(Ok(TASK_PANICS.clone()));
         let refused = set.counters(
             "ledger_streams_refused_total",
-            "Streams refused because the node, or their client, had as many as it may.",
+            "Streams rejected because the node's or the client's stream limit was reached.",
             &["of"],
         );
         let places = |of: &str, name: &str, help: &str| PlaceMetrics {
@@ -131,37 +131,37 @@ impl RequestMetrics {
         RequestMetrics {
             durations: paths.map(durations).collect(),
             other_durations: vector.with_label_values(&[OTHER_METHOD]),
-            watches: places("watches", "ledger_watches_open", "Watches that this node serves."),
+            watches: places("watches", "ledger_watches_open", "Open watch streams."),
             data_streams: places(
                 "data",
                 "ledger_data_streams_open",
-                "Streams of writes, imports, exports and reflection that this node serves.",
+                "Open write, import, export and reflection streams.",
             ),
             slow_watches: set.counter(
                 "ledger_slow_watches_total",
-                "Watches that were ended because nobody read them.",
+                "Watches closed because the client did not read them.",
             ),
             idle_streams: set.counter(
                 "ledger_idle_streams_total",
-                "Streams that were ended because nothing came on them, or nobody took what there was.",
+                "Streams closed because the client neither sent nor read messages.",
             ),
             grpc,
             http,
             certificate_expiry: set.gauges(
                 "ledger_tls_certificate_expiry_timestamp_seconds",
-                "When the certificate in use expires, Unix time.",
+                "Expiry time of the current TLS certificate, in Unix seconds.",
                 &["file"],
             ),
             set,
         }
     }
 
-    /// When the certificate in use expires.
+    /// Returns the gauge for the expiry time of the current TLS certificate.
     pub fn certificate_expiry(&self) -> IntGauge {
         self.certificate_expiry.with_label_values(&["tls.crt"])
     }
 
-    /// The complete text of a scrape, with the metrics that were read for it.
+    /// Renders a scrape in the Prometheus text format, including the metrics in `sample`.
     pub fn render(&self, sample: &MetricSet) -> String {
         let mut families = self.set.gather();
         families.extend(sample.gather());
@@ -174,25 +174,25 @@ impl RequestMetrics {
 
 /// The counters of the gRPC listener and of the HTTP listener.
 fn of_listeners(set: &MetricSet) -> [ListenerMetrics; 2] {
-    let open = set.gauges("ledger_connections", "Connections that are open.", &["listener"]);
+    let open = set.gauges("ledger_connections", "Open connections.", &["listener"]);
     let closed = set.counters(
         "ledger_connections_closed_total",
-        "Connections that this node closed to keep its limits.",
+        "Connections that this node closed to enforce its limits.",
         &["listener", "why"],
     );
     let pauses = set.counters(
         "ledger_accept_pauses_total",
-        "Times that the system had nothing left for one more connection.",
+        "Times that accepting connections was paused for lack of file descriptors or memory.",
         &["listener"],
     );
     let request_bytes = set.gauges(
         "ledger_request_memory_bytes",
-        "Memory counted for requests that are read, decoded or answered, and for answers that are not sent yet.",
+        "Memory accounted to requests in progress and to unsent responses, in bytes.",
         &["of"],
     );
     let refused = set.counters(
         "ledger_requests_refused_total",
-        "Requests refused before anything was done for them.",
+        "Requests rejected before processing, by reason.",
         &["why"],
     );
     let refused = |why: &str| refused.with_label_values(&[why]);
@@ -203,7 +203,7 @@ fn of_listeners(set: &MetricSet) -> [ListenerMetrics; 2] {
         damaged: refused("damaged"),
         permission: refused("permission"),
     };
-    // Nodes use only gRPC among themselves.
+    // Peer traffic uses only the gRPC listener.
     [("grpc", ["clients", "nodes"]), ("http", ["http"; 2])].map(|(listener, holders)| {
         let closed = |why: &str| closed.with_label_values(&[listener, why]);
         ListenerMetrics {

@@ -1,4 +1,4 @@
-//! The published names and the format of a scrape.
+//! Tests for the published metric names and the scrape format.
 
 use std::sync::Arc;
 
@@ -69,7 +69,7 @@ fn sample(shards: &[ReplicaStatus]) -> MetricSet {
 }
 
 #[test]
-fn a_scrape_has_the_published_names_with_help() {
+fn scrape_has_published_metric_names() {
     let metrics = RequestMetrics::new();
     metrics.durations["/ledger.v1.WriteService/Write"].observe(0.06);
     metrics.other_durations.observe(0.001);
@@ -136,18 +136,18 @@ fn a_scrape_has_the_published_names_with_help() {
 }
 
 #[test]
-fn a_hibernated_shard_does_not_count_as_leaderless() {
+fn has_leader_omits_hibernated_shards() {
     let mut shards = statuses();
     shards.iter_mut().for_each(|status| status.leader = None);
     let text = RequestMetrics::new().render(&sample(&shards));
     let leaderless: Vec<&str> =
         text.lines().filter(|line| line.starts_with("ledger_raft_has_leader{")).collect();
     let awake = [0, 4].map(|shard| format!("ledger_raft_has_leader{{group=\"{shard}\"}} 0"));
-    assert_eq!(leaderless, awake, "shard 9 sleeps");
+    assert_eq!(leaderless, awake, "shard 9 is hibernated");
 }
 
 #[test]
-fn every_family_has_help_and_a_type_once() {
+fn scrape_has_one_help_and_type_per_family() {
     let text = RequestMetrics::new().render(&sample(&statuses()));
     let named = |mark: &str| -> Vec<String> {
         let lines = text.lines().filter_map(|line| line.strip_prefix(mark));

@@ -1,10 +1,10 @@
-//! The command lines in the documents are ones that the tools accept. `tests/cluster/documents.rs` runs them.
+//! Checks that every command line in the documents parses. `tests/cluster/documents.rs` runs them.
 
 use ledger_cli::command_line::command_of;
 use ledger_tests::documents::{COMMAND_PLACEHOLDERS, command_lines};
 
 #[test]
-fn every_command_in_the_documents_is_one() {
+fn documented_commands_parse() {
     let lines = command_lines();
     assert!(lines.len() > 70, "{lines:#?}");
     let mut wrong = Vec::new();

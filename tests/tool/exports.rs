@@ -1,4 +1,4 @@
-//! A killed export resumes after the last complete part of its file, and reports its progress.
+//! Tests that a killed export resumes after its last complete chunk, and reports its progress.
 
 use std::fs::OpenOptions;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -15,7 +15,7 @@ use crate::support::chain::bundle;
 
 const HEIGHT: u64 = 3;
 const CHUNKS: usize = 5;
-/// Longer than any test: a node that stopped halfway.
+/// A delay longer than any test, to simulate a stalled node.
 const FOR_EVER: Duration = Duration::from_secs(3_600);
 const LINE: &str = "export out.jsonl";
 
@@ -40,7 +40,7 @@ fn chunk(number: usize) -> v1::ExportBulkResponse {
     }
 }
 
-/// The first chunk that a request asks for.
+/// Returns the number of the first requested chunk.
 fn asked(request: &v1::ExportBulkRequest) -> usize {
     if request.cursor.is_empty() { 0 } else { request.cursor.parse().unwrap() }
 }
@@ -51,7 +51,7 @@ pub(super) fn send_all(node: &Node) {
     node.exports.answer(|_, request| Ok((asked(request)..CHUNKS).map(|n| Ok(chunk(n))).collect()));
 }
 
-/// Makes the node send two chunks, break the stream, and answer nothing more.
+/// Makes the node send two chunks, break the stream, and then stop responding.
 fn send_two(node: &Arc<Node>) {
     *node.exports.delay.lock() = Duration::ZERO;
     let silent = node.clone();
@@ -64,7 +64,7 @@ fn send_two(node: &Arc<Node>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_export_that_is_killed_goes_on_and_comes_out_as_if_it_had_not_been() {
+async fn export_resumes_after_kill_with_identical_output() {
     let scene = Scene::new(&bundle()).await;
     let path = |name: &str| scene.folder.path().join(name);
     send_all(&scene.node);

@@ -1,5 +1,5 @@
-//! What somebody sees who has just installed the tool: help with examples, completions, errors that say what to do, and
-//! how far long work is.
+//! Tests for a new user's experience of the CLI: help with examples, shell completion, actionable errors, and progress
+//! output.
 
 use std::process::Command;
 
@@ -21,13 +21,13 @@ fn run(arguments: &[&str]) -> String {
 /// The lines of the help's section with this heading, without their indentation.
 fn section<'a>(help: &'a str, heading: &str) -> Vec<&'a str> {
     let lines = help.lines().skip_while(|line| *line != heading).skip(1);
-    // What is indented more belongs to the line before.
+    // Lines with deeper indentation continue the previous line.
     let lines =
         lines.take_while(|line| !line.is_empty()).filter_map(|line| line.strip_prefix("  "));
     lines.filter(|line| !line.starts_with(' ')).collect()
 }
 
-/// Reads the help of a command and of those below it. Returns how many have no others below them.
+/// Checks the help of a command and of all its subcommands. Returns the number of leaf commands.
 fn walk(path: &[&str]) -> usize {
     let help = run(&[path, &["--help"]].concat());
     let examples = [section(&help, "Example:"), section(&help, "Examples:")].concat();
@@ -46,7 +46,7 @@ fn walk(path: &[&str]) -> usize {
 }
 
 #[test]
-fn every_command_has_an_example_that_works() {
+fn help_has_valid_example_for_every_command() {
     let count = walk(&[]);
     assert!(count > 45, "only {count} commands were found");
     for line in section(&run(&["--help"]), "First steps:") {
@@ -56,11 +56,11 @@ fn every_command_has_an_example_that_works() {
 }
 
 #[test]
-fn a_shell_completes_commands_and_options() {
+fn completions_cover_commands_and_options() {
     for shell in ["bash", "elvish", "fish", "powershell", "zsh"] {
         assert!(run(&["completions", shell]).contains("check-integrity"), "{shell}");
     }
-    // As bash calls the function: the program, the word to complete, and the one before it.
+    // Calls the function as bash does: with the command name, the word to complete, and the previous word.
     let complete = |words: &str, last: &str, previous: &str| {
         let script = format!(
             "source <({} completions bash); COMP_WORDS=({words}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); \
@@ -78,21 +78,21 @@ fn a_shell_completes_commands_and_options() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn errors_say_what_to_do_next() {
+async fn errors_suggest_next_step() {
     let scene = Scene::new(&bundle()).await;
     for (code, reason, advice) in [
         (Code::NotFound, "NAMESPACE_NOT_FOUND", "`namespace list` shows"),
         (Code::NotFound, "VAULT_NOT_FOUND", "`vault list` shows"),
-        (Code::FailedPrecondition, "VAULT_UNAVAILABLE", "`vault-status` says"),
-        (Code::PermissionDenied, "WRONG_CLIENT_SECRET", "--client-id another client"),
+        (Code::FailedPrecondition, "VAULT_UNAVAILABLE", "`vault-status` shows"),
+        (Code::PermissionDenied, "WRONG_CLIENT_SECRET", "a different --client-id"),
     ] {
         scene.node.writes.answer(move |_, _| Err(refusal(code, reason, &[], None)));
         let said = scene.run("--deadline 2s put --key colour --value blue");
         assert!(said.exit_code == Some(1) && said.complaint.contains(advice), "{reason}: {said:?}");
     }
     let said = scene.run("-a 127.0.0.1:1 --deadline 1s put --key colour --value blue");
-    assert!(said.exit_code == Some(1) && said.complaint.contains("--addresses names"), "{said:?}");
-    assert!(said.complaint.contains("`demo --keep` starts some here"), "{said:?}");
+    assert!(said.exit_code == Some(1) && said.complaint.contains("set --addresses"), "{said:?}");
+    assert!(said.complaint.contains("local cluster with `demo --keep`"), "{said:?}");
     for line in ["put --key colour --value blue", "cluster-status"] {
         let said = scene.run(&format!("-a 127.0.0.1 {line}"));
         assert!(said.exit_code == Some(64) && said.complaint.contains("HOST:PORT"), "{said:?}");
@@ -100,20 +100,20 @@ async fn errors_say_what_to_do_next() {
     let mut fresh = scene.command("get --key colour");
     let said = ToolOutput::from(fresh.env_remove("LEDGER_TRUST").output().unwrap());
     assert!(said.exit_code == Some(1), "{said:?}");
-    assert!(said.complaint.contains("give --trust-on-first-use"), "{said:?}");
+    assert!(said.complaint.contains("use --trust-on-first-use"), "{said:?}");
     let said = scene.run("get --linearisable");
     assert!(said.exit_code == Some(64) && said.complaint.contains("'--linearizable'"), "{said:?}");
 }
 
-/// Nobody can say whether 7 is also the name of another namespace: nothing is written, unless it is given as a number.
+/// Without a leader, 7 may also be the name of another namespace, so writes fail unless it is given as `id:7`.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_written_to_a_namespace_that_may_be_another_one() {
+async fn write_rejects_ambiguous_namespace_without_leader() {
     let scene = Scene::new(&bundle()).await;
     let leaderless = || refusal(Code::Unavailable, "NO_LEADER", &[], None);
     scene.node.namespaces_by_name.answer(move |_, _| Err(leaderless()));
     for line in ["put --key colour --value blue", "delete --key colour", "remove-expired -n 7"] {
         let said = scene.run(&format!("--deadline 500ms {line}"));
-        assert!(said.exit_code == Some(1) && said.complaint.contains("give id:7"), "{said:?}");
+        assert!(said.exit_code == Some(1) && said.complaint.contains("specify id:7"), "{said:?}");
     }
     assert_eq!(scene.node.writes.count(), 0);
     scene.run("--deadline 2s put -n id:7 --key colour --value blue");
@@ -121,7 +121,7 @@ async fn nothing_is_written_to_a_namespace_that_may_be_another_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn progress_is_drawn_on_a_terminal_only() {
+async fn progress_bar_is_drawn_only_on_terminal() {
     let scene = Scene::new(&bundle()).await;
     exports::send_all(&scene.node);
     let drawn = on_terminal(&scene.command("export drawn.jsonl")).output().unwrap();

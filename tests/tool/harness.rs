@@ -1,4 +1,4 @@
-//! The tool with its own directory, and a simulated node.
+//! Test harness that runs the CLI in a temporary directory against a fake node.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use tonic::Code;
 use crate::support::chain::remembered;
 use crate::support::{Node, refusal, start};
 
-/// A simulated node and a command-line user.
+/// A fake node, and the working directory of the CLI.
 pub(crate) struct Scene {
     pub(crate) node: Arc<Node>,
     pub(crate) folder: TempDir,
@@ -40,10 +40,10 @@ impl From<Output> for ToolOutput {
 }
 
 impl Scene {
-    /// A node without any answers yet, and a tool that trusts this bundle.
+    /// Starts a fake node without scripted responses, and writes `trust` to the CLI's trust file.
     pub(crate) async fn new(trust: &TrustBundle) -> Scene {
         let (node, address) = start().await;
-        // The tool's namespace is given by its number, and no other one has it as its name.
+        // The CLI's namespace is given by ID, and no namespace has that number as its name.
         let unknown = || refusal(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None);
         node.namespaces_by_name.answer(move |_, _| Err(unknown()));
         let scene = Scene { node, folder: tempfile::tempdir().unwrap(), address };
@@ -59,7 +59,7 @@ impl Scene {
         self.folder.path().join("state")
     }
 
-    /// The command for a line, not run yet.
+    /// Builds the command for a command line without running it.
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new(tool_program());
         command
@@ -74,19 +74,19 @@ impl Scene {
         command
     }
 
-    /// Runs a line to its end. The node answers on other threads of the test's runtime.
+    /// Runs a command line to completion. The node responds on other threads of the test's runtime.
     pub(crate) fn run(&self, line: &str) -> ToolOutput {
         self.command(line).output().unwrap().into()
     }
 
-    /// The output of a line that must succeed.
+    /// Runs a command line, asserts that it succeeds, and returns its standard output.
     pub(crate) fn says(&self, line: &str) -> String {
         let said = self.run(line);
         assert_eq!(said.exit_code, Some(0), "{line}: {said:?}");
         said.answer
     }
 
-    /// The tool's saved checkpoint files.
+    /// Returns the checkpoint files that the CLI has stored.
     pub(crate) fn remembered(&self) -> BTreeMap<String, Vec<u8>> {
         remembered(&self.state())
     }

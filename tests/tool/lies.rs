@@ -1,5 +1,6 @@
-//! Servers that lie to the command-line tool. It refuses every lie with a separate exit code, says what is wrong, saves
-//! nothing from it, keeps both signed checkpoints of a fork, and accepts the truth afterwards.
+//! Tests the CLI against dishonest servers. It must reject every forged response with a dedicated exit code and a
+//! precise error, store nothing from it, keep both signed checkpoints of a fork, and accept honest responses
+//! afterwards.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,9 +16,9 @@ use super::harness::{Scene, ToolOutput};
 use crate::support::VAULT;
 use crate::support::chain::{Cluster, Log, bundle, bundle_of, convicting, now};
 
-/// Exit code: an answer failed verification.
+/// Exit code for a response that failed verification.
 const REFUSED: Option<i32> = Some(2);
-/// Exit code: the command failed, which says nothing about the data.
+/// Exit code for a failure that says nothing about the data.
 const FAILED: Option<i32> = Some(1);
 /// Every command that verifies a proof.
 const PROVED: [&str; 5] = [
@@ -67,7 +68,7 @@ fn forked(blocks: u64) -> Log {
     log
 }
 
-/// The honest log with another identity.
+/// The honest log's content under another vault ID or log epoch.
 fn posing(vault: VaultRef, log_epoch: u64) -> Log {
     let mut log = Log::new(vault);
     log.vault.origin.log_epoch = log_epoch;
@@ -76,7 +77,7 @@ fn posing(vault: VaultRef, log_epoch: u64) -> Log {
     log
 }
 
-/// Applies this change to honest answers of `get` about the vault, and to those that `history` uses.
+/// Applies `change` to the honest responses that `get` and `history` receive for the vault.
 fn in_reads(scene: &Scene, change: impl Fn(&mut VerifiedRead) + Send + Sync + 'static) {
     let cluster = honest(TIP);
     scene.node.verified.answer(move |_, request| {
@@ -99,7 +100,7 @@ fn in_receipts(scene: &Scene, change: impl Fn(&mut Receipt) + Send + Sync + 'sta
     });
 }
 
-/// Makes lists return pages of three, and applies this change to the honest first one.
+/// Limits list pages to three items, and applies `change` to the honest first page.
 fn in_lists(scene: &Scene, change: impl Fn(&mut VerifiedList) + Send + Sync + 'static) {
     let cluster = honest(TIP);
     scene.node.lists.answer(move |_, request| {
@@ -114,7 +115,7 @@ fn in_lists(scene: &Scene, change: impl Fn(&mut VerifiedList) + Send + Sync + 's
     });
 }
 
-/// Truncates answers, so that they are not valid proofs.
+/// Truncates list responses, so that they are not valid proofs.
 fn cut_short(scene: &Scene) {
     let cluster = honest(TIP);
     scene.node.lists.answer(move |_, request| {
@@ -124,7 +125,7 @@ fn cut_short(scene: &Scene) {
     });
 }
 
-/// A lie, the commands that receive it, and the expected message of each.
+/// A forged response, the commands that receive it, and the expected error message.
 struct Lie {
     name: &'static str,
     lines: &'static [&'static str],
@@ -141,7 +142,7 @@ const LIES: &[Lie] = &[
     Lie {
         name: "a stale block under a new checkpoint",
         lines: GET,
-        words: "the header is of block 1, not 3",
+        words: "block header has height 1, expected 3",
         report: |scene| {
             let (header, path) = honest(TIP).vault.lock().block(1);
             in_reads(scene, move |read| {
@@ -152,7 +153,7 @@ const LIES: &[Lie] = &[
     Lie {
         name: "a stale value with its old proof under a new checkpoint",
         lines: GET,
-        words: "proof of key 0: the path leads to another state root",
+        words: "proof of key 0: computed root does not match the state root",
         report: |scene| {
             let stale = honest(2).vault.lock().read(&[StateKey::entity("config")], None);
             in_reads(scene, move |read| read.items.clone_from(&stale.items));
@@ -161,25 +162,25 @@ const LIES: &[Lie] = &[
     Lie {
         name: "a stale value under a new checkpoint",
         lines: GET,
-        words: "the value of key 0 is not the committed one",
+        words: "value of key 0 does not match its committed hash",
         report: |scene| in_reads(scene, |read| read.items[0].value = Some(b"{}".to_vec())),
     },
     Lie {
         name: "another vault's proof",
         lines: &PROVED,
-        words: "the note is about test.ledger/ns/7/vault/8/0, not test.ledger/ns/7/vault/9/0",
+        words: "checkpoint belongs to log test.ledger/ns/7/vault/8/0, expected test.ledger/ns/7/vault/9/0",
         report: |scene| with_vault(posing(VaultRef::new(7, 8), 0)).serve(&scene.node),
     },
     Lie {
-        name: "a log of another epoch, so that memory begins anew",
+        name: "a log of another epoch, to bypass the stored checkpoint",
         lines: &PROVED,
         words: "log epoch is 1, not 0: history may have been lost",
         report: |scene| with_vault(posing(VAULT, 1)).serve(&scene.node),
     },
     Lie {
-        name: "a checkpoint that went back",
+        name: "a rolled-back checkpoint",
         lines: &PROVED,
-        words: "the note has 3 blocks, 4 are known",
+        words: "it has 3 blocks, but 4 are already known",
         report: |scene| honest(2).serve(&scene.node),
     },
     Lie {
@@ -191,7 +192,7 @@ const LIES: &[Lie] = &[
     Lie {
         name: "an absence forged with the leaf of another key",
         lines: GET,
-        words: "the leaf's key takes another side",
+        words: "leaf key diverges from the requested key",
         report: |scene| {
             let other = honest(TIP).vault.lock().read(&[StateKey::entity("c")], None).items;
             in_reads(scene, move |read| {
@@ -203,7 +204,7 @@ const LIES: &[Lie] = &[
     Lie {
         name: "a list item left out",
         lines: LIST,
-        words: "the list leads to another state root",
+        words: "invalid list proof: computed root does not match",
         report: |scene| {
             in_lists(scene, |list| {
                 let ListProof::Page(proof) = &mut list.page.proof else { panic!("not a page") };
@@ -215,20 +216,20 @@ const LIES: &[Lie] = &[
     Lie {
         name: "a list item with a forged value",
         lines: LIST,
-        words: "is not the committed one",
+        words: "does not match its committed hash",
         report: |scene| in_lists(scene, |list| list.page.values[1] = b"forged".to_vec()),
     },
-    Lie { name: "an answer that is none", lines: LIST, words: "malformed", report: cut_short },
+    Lie { name: "a truncated response", lines: LIST, words: "malformed", report: cut_short },
     Lie {
         name: "a changed transaction in a receipt",
         lines: RECEIPT,
-        words: "the transaction is not in the block",
+        words: "invalid inclusion proof for the transaction",
         report: |scene| in_receipts(scene, |receipt| receipt.transaction[20] ^= 1),
     },
     Lie {
         name: "the receipt of another block",
         lines: RECEIPT,
-        words: "the header is of block 3, not 2",
+        words: "block header has height 3, expected 2",
         report: |scene| {
             let other = honest(TIP).vault.lock().receipt(3, 1, Some(TIP + 1));
             in_receipts(scene, move |receipt| *receipt = other.clone());
@@ -237,7 +238,7 @@ const LIES: &[Lie] = &[
     Lie {
         name: "a history with a version left out",
         lines: HISTORY,
-        words: "the header is of block 1, not 2",
+        words: "block header has height 1, expected 2",
         report: |scene| {
             let cluster = honest(TIP);
             scene.node.verified.answer(move |_, request| {
@@ -248,7 +249,7 @@ const LIES: &[Lie] = &[
     },
 ];
 
-/// A command-line user who has received one true answer.
+/// Returns a scene in which every verifying command has accepted one honest response.
 async fn scene_of_one() -> Scene {
     let scene = Scene::new(&bundle()).await;
     honest(TIP).serve(&scene.node);
@@ -261,7 +262,7 @@ fn assert_believed(scene: &Scene, line: &str) {
     assert!(answer.contains("verified"), "{line}: {answer}");
 }
 
-/// Asserts that nothing from a lie is printed or saved, and that the error names it as one.
+/// Asserts that the command fails verification, and prints and stores nothing from the forged response.
 fn assert_refused(scene: &Scene, name: &str, line: &str, words: &str) -> ToolOutput {
     let before = scene.remembered();
     let said = scene.run(line);
@@ -275,7 +276,7 @@ fn assert_refused(scene: &Scene, name: &str, line: &str, words: &str) -> ToolOut
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_command_line_refuses_every_lie_and_says_what_is_wrong() {
+async fn forged_responses_are_rejected_with_precise_errors() {
     let scene = scene_of_one().await;
     for Lie { name, lines, words, report } in LIES {
         report(&scene);
@@ -287,20 +288,20 @@ async fn the_command_line_refuses_every_lie_and_says_what_is_wrong() {
     }
 }
 
-/// The file that the error about a fork names.
+/// Returns the path of the evidence file in a fork error.
 fn evidence(said: &ToolOutput) -> PathBuf {
-    let (_, path) = said.complaint.split_once("both notes are kept in ").unwrap();
+    let (_, path) = said.complaint.split_once("both signed checkpoints are saved in ").unwrap();
     PathBuf::from(path.trim_end())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_command_line_keeps_both_notes_of_a_forked_history() {
+async fn fork_evidence_keeps_both_checkpoints() {
     let scene = scene_of_one().await;
-    // As long as the known history, or longer with a consistency proof that is valid in itself.
+    // The fork is either as long as the known history, or longer with an internally valid consistency proof.
     for (name, blocks) in [("a fork of the same length", TIP), ("a longer fork", TIP + 2)] {
         with_vault(forked(blocks)).serve(&scene.node);
         for line in PROVED {
-            let said = assert_refused(&scene, name, line, "FORK of the log of vault 7/9");
+            let said = assert_refused(&scene, name, line, "FORK detected in the log of vault 7/9");
             let evidence = evidence(&said);
             assert_eq!(evidence.parent().unwrap(), scene.state(), "{line}");
             let [first, second] = convicting(&evidence, &bundle());
@@ -327,20 +328,20 @@ fn cluster_of_three(vault_cosigned_by: Cosigners) -> Arc<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_bad_node_convinces_no_command() {
+async fn single_dishonest_node_cannot_meet_threshold() {
     let scene = Scene::new(&bundle_of(&[1, 2, 3], Threshold::Majority)).await;
     let truth = || cluster_of_three(&[(3, 0)]);
     truth().serve(&scene.node);
     PROVED.iter().for_each(|line| assert_believed(&scene, line));
-    let too_few = "the note does not count: 1 voters cosigned in time, 2 must have";
+    let too_few = "checkpoint is not trusted: too few valid cosignatures: got 1, need 2";
     let cosigned: [(&str, Cosigners, &str); 4] = [
         ("one signature", &[], "\n"),
-        ("one key twice", &[(1, 5)], "; left out: 1 of a key that counts already\n"),
-        ("a node that no longer votes", &[(4, 0)], "; left out: 1 of no voter\n"),
+        ("one key twice", &[(1, 5)], "; ignored: 1 from keys already counted\n"),
+        ("a node that no longer votes", &[(4, 0)], "; ignored: 1 from unknown keys\n"),
         (
             "an old note freshly cosigned by one bad node",
             &[(2, 10_000), (3, 10_000)],
-            "; left out: 2 too old\n",
+            "; ignored: 2 too old\n",
         ),
     ];
     for (name, cosigned_by, why) in cosigned {
@@ -352,14 +353,14 @@ async fn one_bad_node_convinces_no_command() {
     // A `_system` vault that only the bad node signs.
     honest(TIP).serve(&scene.node);
     for line in PROVED {
-        assert_refused(&scene, "a directory that one node signs", line, too_few);
+        assert_refused(&scene, "metadata signed by only one node", line, too_few);
     }
     truth().serve(&scene.node);
     PROVED.iter().for_each(|line| assert_believed(&scene, line));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bundle_that_lowers_the_rule_is_refused_until_an_operator_hands_it_over() {
+async fn bundle_with_lower_threshold_requires_manual_install() {
     let first = bundle_of(&[1, 2, 3], Threshold::Majority);
     let second = TrustBundle { sequence: 2, threshold: Threshold::Fixed(1), ..first.clone() };
     let scene = Scene::new(&first).await;
@@ -375,7 +376,7 @@ async fn a_bundle_that_lowers_the_rule_is_refused_until_an_operator_hands_it_ove
     // Two nodes sign `_system`, but only one signs the vault's log: enough for the second bundle only.
     let said = scene.run("get --key config");
     assert_eq!((said.exit_code, said.answer.as_str()), (REFUSED, ""), "{said:?}");
-    let words = "bundle 2 asks for fewer signatures than the one before";
+    let words = "bundle 2 requires fewer signatures than its predecessor";
     assert!(said.complaint.contains(words), "{said:?}");
     let file = scene.folder.path().join("cluster.trust");
     assert_eq!(read_bundle(&file).unwrap(), Some(first));
@@ -384,7 +385,7 @@ async fn a_bundle_that_lowers_the_rule_is_refused_until_an_operator_hands_it_ove
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_grant_in_an_idle_vault_is_shown_as_none() {
+async fn expired_entity_in_idle_vault_is_shown_absent() {
     let scene = Scene::new(&bundle()).await;
     let cluster = honest(TIP);
     let over = now() - 10;
@@ -398,7 +399,7 @@ async fn an_expired_grant_in_an_idle_vault_is_shown_as_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_list_that_ends_too_early_is_not_called_complete() {
+async fn truncated_list_is_not_reported_complete() {
     let scene = scene_of_one().await;
     let cluster = honest(TIP);
     scene.node.lists.answer(move |_, request| {
@@ -413,7 +414,7 @@ async fn a_list_that_ends_too_early_is_not_called_complete() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_does_not_answer_is_not_called_a_liar() {
+async fn unavailable_node_is_not_a_verification_failure() {
     let scene = scene_of_one().await;
     let gone = || Status::unavailable("the node stops");
     scene.node.verified.answer(move |_, _| Err(gone()));

@@ -1,4 +1,4 @@
-//! What the verifying commands print with a result, and that none of it is taken on the node's word.
+//! Tests the output of the verifying commands, and that none of it relies on unverified claims of a node.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ async fn scene() -> (Scene, Arc<Cluster>) {
     scene_with(&[grant("owner"), grant("viewer")]).await
 }
 
-/// The same with this content of block 2.
+/// Like `scene`, with the given content in block 2.
 async fn scene_with(block: &[(StateKey, Vec<u8>)]) -> (Scene, Arc<Cluster>) {
     let scene = Scene::new(&bundle()).await;
     let cluster = Cluster::at(&[(1, scene.address())]);
@@ -129,7 +129,7 @@ async fn stored_data_cannot_pose_as_a_result() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forged_name_proof_is_refused_by_every_command() {
+async fn forged_name_proof_is_rejected_by_every_command() {
     let (scene, cluster) = scene().await;
     let rival = cluster.system.lock().read(&[StateKey::entity("namespace-name/rival")], None);
     scene.node.verified.answer(move |_, request| {
@@ -173,7 +173,7 @@ async fn node_cannot_hide_that_a_number_is_a_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_marks_what_a_node_only_claims() {
+async fn history_marks_unverified_claims() {
     let (scene, cluster) = scene().await;
     let time = block_time(&cluster);
     cluster.vault.lock().commit(&[(StateKey::entity("config"), b"new".to_vec())]);
@@ -185,7 +185,7 @@ async fn history_marks_what_a_node_only_claims() {
         None => Ok(cluster.answer(request)),
     });
     let text = scene.says("history --key config");
-    assert!(text.contains("not verified: a node reports that earlier ones are not kept"), "{text}");
+    assert!(text.contains("not verified: a node reports that earlier versions are not retained"), "{text}");
     // Even without rows, the summary rests on a proof.
     scene.node.verified.answer(|_, _| Ok(v1::VerifiedGetResponse::default()));
     assert_eq!(scene.run("history -n id:7 --key config --limit 0").exit_code, Some(2));
@@ -207,7 +207,7 @@ fn serve_snapshots(scene: &Scene, cluster: &Arc<Cluster>) {
 async fn snapshot_omits_only_vaults_that_are_proved_deleted() {
     let (scene, cluster) = scene().await;
     serve_snapshots(&scene, &cluster);
-    // The node does not answer `ListVaults` at all.
+    // The fake node does not serve `ListVaults` at all.
     scene.says("snapshot create whole.tar.gz");
     let text = scene.says("snapshot verify whole.tar.gz");
     let vault = format!(r#"7/9 (namespace "acme") up to block 2 ({})"#, block_time(&cluster));
@@ -226,7 +226,7 @@ async fn snapshot_omits_only_vaults_that_are_proved_deleted() {
         });
         let said = scene.run("snapshot create part.tar.gz");
         let (exit_code, words) = match is_deleted {
-            true => (0, "vault 7/9 was deleted meanwhile"),
+            true => (0, "vault 7/9 was deleted during the backup"),
             false => (1, "vault 7/9 is not deleted"),
         };
         assert!(said.exit_code == Some(exit_code) && said.complaint.contains(words), "{said:?}");

@@ -1,6 +1,6 @@
-//! Nodes and shards, as `ledger-admin cluster-status` shows them.
+//! Node and shard health for the web page, as in `ledger-admin cluster-status`.
 //!
-//! Owns the client that asks the nodes. Must never interpret their answers: the client library does.
+//! This module queries the nodes. The client library interprets their responses, so that the page and the CLI agree.
 
 use std::time::Duration;
 
@@ -12,20 +12,20 @@ use serde_json::{Value, json};
 use crate::api::Api;
 use crate::error::Failure;
 
-/// Time limit for all nodes together.
+/// Overall timeout for querying all nodes.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(1_500);
 
-/// Asks all nodes how they are.
+/// Queries the status of all nodes.
 #[derive(Default)]
 pub(super) struct Survey {
-    /// The client, and the addresses for which it was made.
+    /// The cached client, and the addresses that it was created for.
     client: Mutex<Option<(Vec<String>, Client)>>,
 }
 
 impl Survey {
-    /// The state of the cluster, and which node says so.
+    /// Returns the cluster's health, with the name of the reporting node.
     pub(super) async fn cluster(&self, api: &Api) -> Result<Value, Failure> {
-        let unusable = |_: ClientError| Failure::Internal("the client for the page has no address");
+        let unusable = |_: ClientError| Failure::Internal("no usable node address for the web page");
         let client = self.client(api).map_err(unusable)?;
         let health = ClusterHealth::of(&client.ask_nodes(ANSWER_TIME_MAX).await);
         let mut state = health.to_json();
@@ -35,7 +35,7 @@ impl Survey {
         Ok(state)
     }
 
-    /// A client for the present members: one that knew former ones would wait for them.
+    /// Returns a client for the current members. A client that knew former members would wait for them to time out.
     fn client(&self, api: &Api) -> Result<Client, ClientError> {
         let addresses = api.member_addresses();
         let mut client = self.client.lock();

@@ -1,6 +1,6 @@
-//! The files of the page, compiled into the program.
+//! Static files of the web page, embedded in the binary.
 //!
-//! Owns their paths and types. Must never need anything from outside: nodes often run where there is no internet.
+//! The page loads no external resources, because nodes often run without internet access.
 
 use axum::Router;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -10,7 +10,7 @@ use ledger_proof::hash;
 
 use super::Page;
 
-/// A browser asks each time whether its copy is current: another release of the node has other files.
+/// Browsers must revalidate on every use, because the files change with each release.
 const CACHE_CHECKED: &str = "no-cache";
 
 const SCRIPT_TYPE: &str = "text/javascript; charset=utf-8";
@@ -37,7 +37,7 @@ pub(super) fn routes() -> Router<Page> {
     })
 }
 
-/// The file, unless the browser has it.
+/// Returns the file, or 304 if the browser's cached copy is current.
 fn send(
     asked: &HeaderMap,
     tag: HeaderValue,

@@ -1,8 +1,8 @@
-// Shows the cluster and keeps what is shown current. Names come from others: they are set as text, never as markup.
+// Renders the cluster status and refreshes it periodically. Names are untrusted: set them as text, never as markup.
 import { offer } from "./proof.mjs";
 
 const SHARDS_SHOWN = 60;
-// Milliseconds after which a silent node counts as one that does not answer.
+// Request timeout in milliseconds.
 const ANSWER_TIME_MAX = 10_000;
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const numbers = new Intl.NumberFormat("en");
@@ -33,7 +33,7 @@ function age(time) {
   return minutes < 2880 ? `${Math.floor(minutes / 60)} h ago` : `${Math.floor(minutes / 1440)} days ago`;
 }
 
-// Elements of each list by key. One whose item is unchanged stays, so that nothing flickers or loses the focus.
+// Rendered elements of each list, by key. Unchanged elements are reused, so that nothing flickers or loses focus.
 const shown = new WeakMap();
 
 function fill(list, items, key, build) {
@@ -55,7 +55,7 @@ function showHealth({ summary, exit_code: code }) {
   const [, found, advice] = /^\w+: (.*?)\. (.*)$/s.exec(summary) ?? [null, summary, ""];
   at("health").dataset.state = code === 0 ? "good" : code === 11 ? "bad" : "warn";
   at("headline").textContent =
-    code === 0 ? `Everything works: ${found}` : found.charAt(0).toUpperCase() + found.slice(1);
+    code === 0 ? `Healthy: ${found}` : found.charAt(0).toUpperCase() + found.slice(1);
   at("advice").textContent = advice;
 }
 
@@ -73,7 +73,7 @@ function nodeCard(node) {
     element(
       "dl",
       { class: "facts" },
-      fact("leads", known(node.leads)),
+      fact("leaders", known(node.leads)),
       fact("replicas", known(node.replicas)),
       fact("entries behind", node.behind === null ? "?" : numbers.format(node.behind)),
     ),
@@ -89,7 +89,7 @@ function nodeCard(node) {
   return card;
 }
 
-// Names of nodes, the leader marked.
+// Renders node names, with the leader highlighted.
 function replicas(nodes, leader) {
   const node = (name) => element("span", name === leader ? { class: "leads", title: "leader" } : {}, name);
   return element("div", { class: "replicas" }, ...nodes.map(node));
@@ -113,20 +113,20 @@ function shardCard(shard) {
 }
 
 function showCluster(cluster) {
-  at("cluster").textContent = cluster.cluster ?? "belongs to no cluster yet";
-  at("seen").textContent = `seen from node ${cluster.node}`;
+  at("cluster").textContent = cluster.cluster ?? "not a cluster member yet";
+  at("seen").textContent = `reported by node ${cluster.node}`;
   at("blocks-place").textContent = `on node ${cluster.node}`;
   document.title = cluster.exit_code === 0 ? "Ledger" : "Ledger: degraded";
   showHealth(cluster);
   fill(at("nodes"), cluster.nodes, (node) => `${node.name} ${node.address}`, nodeCard);
-  // Those with a problem first, whatever their number.
+  // Unhealthy shards come first, regardless of their ID.
   const shards = cluster.shards.filter((shard) => shard.problem);
   shards.push(...cluster.shards.filter((shard) => !shard.problem));
   fill(at("shards"), shards.slice(0, SHARDS_SHOWN), (shard) => shard.shard, shardCard);
   const left = shards.length - SHARDS_SHOWN;
   at("more-shards").hidden = left <= 0;
-  const state = shards[SHARDS_SHOWN]?.problem ? "some with a problem" : "without a problem";
-  at("more-shards").textContent = `${counted(left, "more shard")}, ${state}: ledger-cli shard list`;
+  const state = shards[SHARDS_SHOWN]?.problem ? "some unhealthy" : "all healthy";
+  at("more-shards").textContent = `${counted(left, "more shard")}, ${state}; see ledger-cli shard list`;
 }
 
 function blockRow(block, isNew) {
@@ -158,7 +158,7 @@ function vaultRow(vault) {
   );
 }
 
-// Vaults after the first page, which are asked for once.
+// Vaults after the first page. They are fetched once and not refreshed.
 const later = [];
 let next = null;
 
@@ -184,7 +184,7 @@ function visible() {
   });
 }
 
-// Asks again and again, but not while nobody looks.
+// Polls an endpoint, pausing while the tab is hidden.
 async function follow(path, pause, show, fail = () => {}) {
   for (;;) {
     await visible();
@@ -206,8 +206,8 @@ at("more").addEventListener("click", async () => {
 
 follow("page/cluster", 2500, showCluster, () => {
   at("health").dataset.state = "bad";
-  at("headline").textContent = "This node does not say how the cluster is";
-  at("advice").textContent = "What follows is what it said last. Other nodes have this page, too.";
+  at("headline").textContent = "Failed to fetch the cluster status from this node";
+  at("advice").textContent = "Showing the last known status. Every other node also serves this page.";
 });
 follow("page/blocks", 1000, showBlocks);
 follow("page/vaults", 3000, showVaults);

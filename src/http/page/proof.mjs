@@ -1,16 +1,16 @@
-// The panel "Check a proof". The verifier runs here, in the browser, and asks nobody.
+// The "Verify a proof" panel. The verifier runs in the browser and makes no network requests.
 import { check as verify } from "./verifier.mjs";
 
 const at = (id) => document.getElementById(id);
 const numbers = new Intl.NumberFormat("en");
 const MEANING_OF_NODE =
-  "These keys came from this node. So a check shows that what the cluster signed fits together, not that it is the " +
-  "cluster you mean. Compare the fingerprint with sha256sum of the trust file that your operator gave you, or choose that file.";
+  "These keys came from this node, so verification shows that the signed data is consistent, but not that this is " +
+  "the expected cluster. Compare the fingerprint with the sha256sum of your operator's trust file, or load that file.";
 
 let module = null;
 // The visitor's trust file, if one was chosen.
 let ownTrust = null;
-// The last proof that was not forged here.
+// The last proof as it was loaded, before any forgery by this page.
 let proof = null;
 // When that proof was fetched, in Unix seconds; 0 for a file, which may be old.
 let fetched = 0;
@@ -53,7 +53,7 @@ function say(state, result, pairs) {
   rows(at("proved"), pairs);
 }
 
-// Only what the verifier reports. The proof binds the vault's number; its name would be this node's word.
+// Shows only verified facts. The proof binds the vault's ID, but not its name.
 function proved(report) {
   const found = new Map(report);
   const [vault, height, size] = ["vault", "height", "size"].map((name) => found.get(name));
@@ -65,8 +65,8 @@ function proved(report) {
     ["Block", `${numbers.format(height)}${past}`],
     ["Block time", found.get("time")],
     ["Signed by", `${found.get("signers")} nodes, ${found.get("signed")}`],
-    ["State", found.get("state"), true],
-    ["Keys in it", numbers.format(found.get("entries"))],
+    ["State root", found.get("state"), true],
+    ["Key count", numbers.format(found.get("entries"))],
   ];
   if (found.has("transaction")) pairs.push(["Transaction", found.get("transaction"), true]);
   if (found.has("items")) pairs.push(["Result", `the complete list has ${numbers.format(found.get("items"))} items`]);
@@ -92,14 +92,14 @@ async function trusted() {
   return ownTrust ? ownTrust.bytes : bytesOf("page/trust");
 }
 
-// `now` is 0 for files: they may be old. A refusal comes with what was done to the proof here, if anything.
+// `now` is 0 for files: they may be old. `changes` describes any forgery by this page, and is shown on rejection.
 async function examine(bytes, now, changes = []) {
-  // Without a proof the verifier reports the trust file alone, and refuses nothing.
+  // Without a proof the verifier reports the trust file alone, and rejects nothing.
   if (bytes.length === 0) throw new Error("the proof is empty");
   const report = await check(await trusted(), bytes, now);
   showTrust(report);
   const refusal = report.find(([name]) => name === "refused");
-  if (refusal) say("bad", `Refused: ${refusal[1]}`, changes);
+  if (refusal) say("bad", `Rejected: ${refusal[1]}`, changes);
   else say("good", "Verified by your browser", proved(report));
   return new Map(report);
 }
@@ -116,7 +116,7 @@ async function act(action) {
     await action();
   } catch (error) {
     at("after").hidden = true;
-    say("warn", `Nothing was checked: ${error.message}`, []);
+    say("warn", `Not verified: ${error.message}`, []);
   } finally {
     controls.forEach((control) => (control.disabled = false));
   }
@@ -148,7 +148,7 @@ function checkNewest() {
 
 at("forge").addEventListener("click", () => {
   act(async () => {
-    // Near the end are hashes that lead from the block to what was signed.
+    // The end of the proof holds the Merkle path from the block to the signed checkpoint.
     const forged = proof.slice();
     const place = Math.max(0, forged.length - 40);
     forged[place] ^= 1;
@@ -192,6 +192,6 @@ export function offer(vaults) {
   const chosen = list.value;
   list.replaceChildren(...choices.map(([value, name]) => new Option(`${name} (vault ${value})`, value)));
   if (choices.some(([value]) => value === chosen)) list.value = chosen;
-  // The first one is checked unasked: that shows best what this is about.
+  // Verify the first vault automatically, to demonstrate the panel.
   if (!chosen) checkNewest();
 }

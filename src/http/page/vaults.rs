@@ -1,6 +1,6 @@
-//! Vaults by name, and their newest blocks.
+//! Vault list and latest blocks for the web page.
 //!
-//! Owns what is shown of them: names, places, heights, sizes and hashes. Must never show keys or values.
+//! Only names, placement, heights, sizes and hashes are exposed, never keys or values.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::context::NodeContext;
 use crate::error::Failure;
 
 const VAULTS_SHOWN: u32 = 100;
-/// Time limit for a node that does not know all vaults and asks another one.
+/// Timeout of the list request, which is forwarded if this node does not know all vaults.
 const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// A page of vaults in order, and the token for the next one, if there is one.
+/// Returns a page of vaults in order, with the token of the next page, if any.
 pub(super) async fn list(api: &Api, after: Option<Vec<u8>>) -> Result<Value, Failure> {
     let mut request = Request::new(v1::ListVaultsRequest {
         page_size: Some(VAULTS_SHOWN),
@@ -49,10 +49,10 @@ fn vault_json(context: &NodeContext, vault: &v1::GetVaultResponse) -> Value {
     })
 }
 
-/// The newest blocks of the replicas on this node, newest first.
+/// Returns the latest blocks of the local replicas, newest first.
 pub(super) async fn newest_blocks(api: &Api) -> Result<Value, Failure> {
     let context = api.slot().get()?.clone();
-    // Headers may have to come from disk.
+    // Reading headers may block on disk I/O.
     let reading = tokio::task::spawn_blocking(move || {
         let blocks = context.recent_blocks.newest().into_iter().map(|block| {
             let header = context.reader.block_header(block.vault, block.height).ok();
@@ -67,11 +67,11 @@ pub(super) async fn newest_blocks(api: &Api) -> Result<Value, Failure> {
         });
         blocks.collect::<Vec<Value>>()
     });
-    let ended = |_| Failure::Internal("reading the newest blocks ended early");
+    let ended = |_| Failure::Internal("the task that reads the latest blocks failed");
     Ok(json!({ "blocks": reading.await.map_err(ended)? }))
 }
 
-/// `acme/3`; the namespace's number if its name is not known here.
+/// Formats a vault as `acme/3`, or with the namespace ID if the name is not in the local metadata.
 fn name(context: &NodeContext, vault: VaultRef) -> String {
     if vault == VaultRef::SYSTEM {
         return "_system".to_owned();

@@ -1,6 +1,6 @@
-// Runs the verifier, a WebAssembly module that imports nothing. Owns how bytes get into it and its report out of it.
+// Runs the verifier, a WebAssembly module without imports. Copies the inputs into its memory and decodes its report.
 
-// Names and values of the report, each text after its length.
+// Decodes the report into name-value pairs. Each string is length-prefixed.
 function fields(report) {
   const texts = [];
   for (let place = 0; place < report.byteLength; ) {
@@ -12,8 +12,8 @@ function fields(report) {
   return Array.from({ length: texts.length / 2 }, (_, number) => texts.slice(2 * number, 2 * number + 2));
 }
 
-// Checks a proof with a trust bundle at a Unix time, or at any time if that is 0. Each check gets a new instance of the
-// module, in which nothing is left of others.
+// Verifies a proof against a trust bundle at Unix time `now`; 0 skips the freshness check. Each call uses a new
+// instance of the module, so that no state carries over.
 export async function check(module, trust, proof, now) {
   const { exports: verifier } = await WebAssembly.instantiate(module, {});
   for (const [room, bytes] of [[verifier.trust_room, trust], [verifier.proof_room, proof]]) {
