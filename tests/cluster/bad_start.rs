@@ -172,9 +172,9 @@ fn unknown_settings_are_reported_with_a_suggestion() {
     let output = run(&["serve", "--config", "/no/such/file"], &[]);
     assert_refused(&output, 1, &["/no/such/file"]);
     for (name, value, words) in [
-        ("LEDGER_PEERS", "::1:24040,fd00::2:24040", "an IPv6 address has brackets"),
-        ("LEDGER_PEERS", "http://127.0.0.1:24040", "out: 127.0.0.1:24040"),
-        ("LEDGER_ADVERTISE_ADDR", "0.0.0.0:24040", "for listening only"),
+        ("LEDGER_PEERS", "::1:24040,fd00::2:24040", "an IPv6 address needs brackets"),
+        ("LEDGER_PEERS", "http://127.0.0.1:24040", "prefix: 127.0.0.1:24040"),
+        ("LEDGER_ADVERTISE_ADDR", "0.0.0.0:24040", "is a wildcard address"),
         ("LEDGER_HEADLESS_SERVICE", "ledger", "has no port"),
     ] {
         let output = run(&["serve"], &[("LEDGER_DATA_DIR", data), (name, value)]);

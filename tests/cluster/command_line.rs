@@ -166,7 +166,7 @@ fn resources_and_deletions(tool: &Tool) {
     assert_eq!(listed[0]["status"], "deleted");
     tool.says("namespace delete short-lived --yes");
     tool.refuses("namespace get short-lived", 1, &["NAMESPACE_NOT_FOUND"]);
-    tool.refuses("get -n never-there --key a", 1, &["does not exist, as the directory proves"]);
+    tool.refuses("get -n never-there --key a", 1, &["does not exist (verified against the cluster metadata)"]);
 }
 
 /// Checks receipts, checkpoints, verified lists and histories, and verifies saved proofs offline.

@@ -124,7 +124,7 @@ async fn full_disks_reject_only_new_data() {
     let operator = Operator::of(&cluster);
     operator.eventually_says("ledger-admin cluster-status", 11, "disk space is low on nodes").await;
     let line = "ledger-admin vault-status --namespace full --vault 1";
-    operator.eventually_says(line, 11, "TAKES NO WRITES: disk space is low").await;
+    operator.eventually_says(line, 11, "WRITES UNAVAILABLE: disk space is low").await;
 
     // Everything except new data continues: reads, deletions, elections, restarts.
     cluster.assert_ready().await;

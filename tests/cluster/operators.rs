@@ -95,12 +95,12 @@ async fn a_node_steps_down(cluster: &Cluster, operator: &Operator) {
     let filter = "--since 5m --level warn --filter STEP";
     let logs = operator.says(&format!("ledger-admin logs --node {leader} {filter}"), 0);
     assert!(
-        logs.contains(&format!("node {leader}  an operator asks this node to step down")),
+        logs.contains(&format!("node {leader}  stepping down at operator request")),
         "{logs}"
     );
     let others =
         operator.says(&format!("ledger-admin logs --node {} {filter}", (leader + 1) % 3), 0);
-    assert!(!others.contains("an operator asks"), "{others}");
+    assert!(!others.contains("stepping down at operator"), "{others}");
 }
 
 /// Lists nodes or shards, expecting one of these exit codes. Without a `_system` leader, another node responds.
@@ -119,7 +119,7 @@ fn a_frozen_node_is_named(operator: &Operator, node: &str) {
     let vault = "--namespace acme --vault 1";
     let unreachable = format!("DEGRADED: node {node} is unreachable");
     let (silent, not_asked) =
-        (format!("node {node} does not answer"), format!("node {node}: does not answer"));
+        (format!("node {node} did not respond"), format!("node {node}: did not respond"));
     let expected = [
         ("cluster-status".to_owned(), 10, unreachable.clone()),
         ("lag-report".to_owned(), 10, unreachable),
@@ -251,7 +251,7 @@ async fn operator_commands_diagnose_outages() {
     assert!(status.contains("8 of 8 shards have no majority"), "{status}");
     assert!(status.contains("start node 1 or 2"), "{status}");
     let vault = operator.says("ledger-admin vault-status --namespace acme --vault 1", 11);
-    assert!(vault.contains("TAKES NO WRITES: start node 1 or 2; node 0 serves"), "{vault}");
+    assert!(vault.contains("WRITES UNAVAILABLE: start node 1 or 2; node 0 serves"), "{vault}");
 
     cluster.servers[0].kill();
     let (code, said, complaint) = operator.runs("ledger-admin cluster-status");

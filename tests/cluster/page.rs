@@ -102,7 +102,7 @@ async fn newest_block_is_proved(
 /// In a browser, the page shows the cluster, verifies a proof, and rejects the same proof with one byte changed.
 async fn a_browser_checks_a_proof(browser: &Browser, address: SocketAddr, vault: VaultRef) {
     browser.open(&format!("http://{address}/"));
-    browser.shows("#headline", "Everything works: 3 nodes, 8 shards, ").await;
+    browser.shows("#headline", "Healthy: 3 nodes, 8 shards, ").await;
     browser.shows("#nodes", "Node 2").await;
     browser.shows("#vaults", HOSTILE_NAME).await;
     browser.shows("#blocks", HOSTILE_NAME).await;
@@ -113,7 +113,7 @@ async fn a_browser_checks_a_proof(browser: &Browser, address: SocketAddr, vault:
     assert!(proved.contains(&format!("Vault\n{vault}\n")), "{proved}");
     assert!(!proved.contains(HOSTILE_NAME), "{proved}");
     browser.click("#forge");
-    browser.shows("#outcome", "Refused: ").await;
+    browser.shows("#outcome", "Rejected: ").await;
     browser.click("#check button");
     browser.shows("#outcome", "Verified by your browser").await;
     let trust = get(address, "/page/trust").body;
@@ -153,7 +153,7 @@ async fn a_browser_checks_files(
     assert!(shown.contains(summary["block_time"].as_str().unwrap()), "{shown}");
     // A proof is not a valid trust file.
     browser.choose("#trust-file", &proof);
-    browser.shows("#outcome", "Nothing was checked: the trust file is malformed").await;
+    browser.shows("#outcome", "Not verified: the trust file is malformed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

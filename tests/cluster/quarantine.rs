@@ -177,7 +177,7 @@ async fn repair_by_force(
     let line = format!("ledger-admin recover-vault --namespace forged --vault {}", vault.vault.0);
     points.set("snapshot::fetch_begin=pause\nrepair::compare=return\n").await;
     let said = operator.says(&format!("{line} --no-wait"), 0);
-    assert!(said.contains(&format!("node {victim}: the vault gets the state")), "{said}");
+    assert!(said.contains(&format!("node {victim}: the vault is being rebuilt")), "{said}");
     eventually("the state of the shard is fetched", async || {
         let shards = cluster.node(victim).shards().await?;
         match shards[&1].snapshot_phase() {
@@ -192,7 +192,7 @@ async fn repair_by_force(
         assert!(read.is_some());
     }
     points.set("repair::compare=return\n").await;
-    let failed = format!("node {victim}: the state of the shard's leader is not the signed");
+    let failed = format!("node {victim}: the state of the shard's leader also differs");
     let said = operator.says(&line, 10);
     assert!(said.contains(&failed), "{said}");
 
