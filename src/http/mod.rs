@@ -206,7 +206,7 @@ mod tests {
         assert!(live.starts_with("HTTP/1.1 200") && live.ends_with("ok\n"), "{live}");
         let ready = get_text(address, "/readyz").await;
         assert!(ready.starts_with("HTTP/1.1 503"), "{ready}");
-        assert!(ready.contains("[-] joined: the node belongs to no cluster yet"), "{ready}");
+        assert!(ready.contains("[-] joined: the node has not joined a cluster yet"), "{ready}");
         let verbose = get_text(address, "/livez?verbose").await;
         assert!(verbose.contains("[+] process: ok"), "{verbose}");
         let metrics = get_text(address, "/metrics").await;

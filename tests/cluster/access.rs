@@ -112,14 +112,14 @@ async fn authorization_enforces_grants() {
 
     assert_eq!(tool.json("access whoami")["identity"], "plaintext");
     assert_eq!(tool.json("access whoami --tls certs/admin")["identity"], "cert:admin");
-    tool.refuses("access enable", 1, &["could not open the cluster again"]);
+    tool.refuses("access enable", 1, &["would lock out"]);
     tool.says("access grant admin cert:admin");
     tool.says("access grant writer cert:writer -n acme -v 1");
     let writer = tool.json("access whoami --tls certs/writer");
     assert_eq!(writer["grants"][0]["on"], format!("{own}"), "{writer}");
     tool.says("access remove cert:writer -n acme -v 1");
     tool.says(&format!("access grant writer plaintext -n acme -v {}", own.vault));
-    tool.refuses("access enable", 1, &["could not open the cluster again"]);
+    tool.refuses("access enable", 1, &["would lock out"]);
     tool.says("access enable --tls certs/admin");
     tool.refuses("access remove cert:admin --tls certs/admin", 1, &["permanent cluster-wide admin"]);
 

@@ -351,7 +351,7 @@ async fn remove_expired_in_cli_and_sdk_runs_to_completion() {
     };
     let (entities_removed, _, said) = removed("-n tool -v 1");
     assert_eq!(entities_removed, COUNT);
-    assert!(said.contains("not to the end"), "one call was enough: {said}");
+    assert!(said.contains("incomplete, retry"), "one call was enough: {said}");
     assert_eq!(entities(&node, vaults[0]).await.len(), 1);
     assert_eq!(entities(&node, vaults[1]).await.len(), 4, "a vault outside the scope was changed");
     let client = cluster.client().await;

@@ -63,7 +63,7 @@ async fn clock_skew_removes_leadership_until_corrected() {
     wait_leading(&victim, true).await;
 
     points.set(&format!("clock::wall_step_ms=return({STEP_MS})\n")).await;
-    let says_so = |(code, line): &(u16, String)| *code == 503 && line.contains("differs");
+    let says_so = |(code, line): &(u16, String)| *code == 503 && line.contains("skewed");
     until("the node reports its clock skew", || probed(&cluster, VICTIM), says_so).await;
     wait_leading(&victim, false).await;
     assert_eq!(cluster.metric(VICTIM, "ledger_clock_is_off").await, 1.0);
