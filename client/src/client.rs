@@ -1,4 +1,4 @@
-//! The client: connecting, status, and what all of its calls share. The calls themselves are in the modules below.
+//! `Client`: connection setup, status requests and shared state. The other API methods are in the submodules.
 
 pub(crate) mod access;
 pub(crate) mod admin;
@@ -47,15 +47,16 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects: requests the status of any of the configured nodes and learns the other nodes and the leaders from it.
-    /// Errors: invalid settings, an unusable state directory or trust file, no node answers in time.
+    /// Connects by requesting the status of any configured node, which also discovers the other nodes and the leaders.
+    /// Fails if the configuration is invalid, the state directory or trust file is unusable, or no node responds in
+    /// time.
     pub async fn connect(config: ClientConfig) -> Result<Client, ClientError> {
         let client = Client::unconnected(config)?;
         client.status().await?;
         Ok(client)
     }
 
-    /// A client that connects with its first call.
+    /// Creates a client that connects lazily, on its first call.
     pub fn unconnected(config: ClientConfig) -> Result<Client, ClientError> {
         config.check()?;
         Ok(Client {
@@ -65,7 +66,7 @@ impl Client {
         })
     }
 
-    /// The same client with another deadline for its calls.
+    /// Returns a clone that uses a different deadline for its calls.
     pub fn with_deadline(&self, deadline: Duration) -> Client {
         Client { transport: self.transport.with_deadline(deadline), ..self.clone() }
     }
@@ -75,8 +76,8 @@ impl Client {
         self.transport.identity().id()
     }
 
-    /// A name for an import that only processes with this client's secret can resume or disturb. The name itself if the
-    /// secret ends with this process.
+    /// Derives an import name that only processes with this client's secret can resume or interfere with. Returns
+    /// `name` unchanged if the secret is not persisted.
     pub fn guarded_name(&self, name: &str) -> String {
         self.transport.identity().guarded(name)
     }
@@ -86,15 +87,14 @@ impl Client {
         self.transport.nodes().addresses()
     }
 
-    /// The trust bundle that verified reads are checked against. With trust on first use, the client asks the cluster
-    /// once: it pins the first bundle that it gets; afterwards only a bundle that the pinned one vouches for, link by
-    /// link, replaces it.
+    /// The trust bundle that verified reads are checked against. With trust on first use, the client fetches a bundle
+    /// once and pins it. After that, it is replaced only by a bundle that a chain of signed links connects to the
+    /// pinned one.
     pub async fn trust_bundle(&self) -> Result<Arc<TrustBundle>, ClientError> {
         self.verifier.bundle(&self.transport).await
     }
 
-    /// Makes a call with an already encoded request, for tools that prepare their requests. Follows leader hints and
-    /// retries like every other call.
+    /// Sends a pre-encoded request. Follows leader hints and retries like every other call.
     pub async fn call_encoded<Q: BoundedMessage, R: BoundedMessage>(
         &self,
         method: Method<Q, R>,
@@ -112,8 +112,8 @@ impl Client {
         Ok(status)
     }
 
-    /// Status of the node at `address` and of all its shards. Sent once, without retries: that a node is down is a
-    /// result, too.
+    /// Status of the node at `address` and of all its shards. Not retried, so that the caller can see that a node is
+    /// down.
     pub async fn status_of(&self, address: &str) -> Result<v1::GetStatusResponse, ClientError> {
         let mut request = v1::GetStatusRequest::default();
         let mut status = self.transport.call_node(method::GET_STATUS, address, &request).await?;

@@ -1,7 +1,8 @@
-//! What the nodes' answers say about the cluster: which nodes and shards have problems, and what an operator may do.
+//! Derives cluster health from node status responses: which nodes and shards have problems, and whether a node can
+//! safely be stopped.
 //!
-//! Owns the result and its exit codes. Pure: must never ask a node. Nodes are called by their names everywhere;
-//! their numbers are only used to match answers.
+//! The evaluation does no I/O. It also defines the exit codes of a health check. Output identifies nodes by name; node
+//! IDs are used only to match responses.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +20,10 @@ mod shard;
 use shard::ShardView;
 pub use shard::{Outage, ShardHealth};
 
-/// Distinct shard problems that the headline names. The rest is only counted.
+/// Maximum distinct shard problems listed in the headline. The rest are only counted.
 const PROBLEMS_NAMED_MAX: usize = 3;
 
-/// The cluster as all answers together describe it.
+/// Cluster health, aggregated from all status responses.
 #[derive(Debug)]
 pub struct ClusterHealth {
     /// All nodes by name.
@@ -31,39 +32,39 @@ pub struct ClusterHealth {
     pub shards: Vec<ShardHealth>,
 }
 
-/// A node.
+/// Health of one node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeHealth {
-    /// Its number in the metadata; 0 before it has one.
+    /// Node ID in the metadata; 0 if not yet assigned.
     pub number: u64,
-    /// Its name.
+    /// Node name.
     pub name: String,
-    /// Where it is reached, host:port.
+    /// Node address, `host:port`.
     pub address: String,
-    /// Its failure zone; empty if none is configured.
+    /// Failure zone; empty if none is configured.
     pub zone: String,
-    /// Its own description; `None` if it does not answer.
+    /// The node's own summary; `None` if it did not respond.
     pub summary: Option<v1::NodeSummary>,
-    /// Seconds since another node heard from it.
+    /// Seconds since another node last received a message from it.
     pub silent_seconds: Option<u64>,
-    /// Most log entries that one of its replicas lacks, as leaders know it.
+    /// Largest replication lag of its replicas in log entries, as reported by the leaders.
     pub behind: Option<u64>,
 }
 
-/// How bad it is. The value is the exit code.
+/// Overall severity. The discriminant is the exit code.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Severity {
     /// Writes succeed, and every shard has its configured redundancy.
     Fine = 0,
-    /// Everything works, with less redundancy or speed.
+    /// Writes succeed, but redundancy or performance is reduced.
     Degraded = 10,
-    /// Some shard or vault takes no writes.
+    /// At least one shard or vault does not accept writes.
     NoWrites = 11,
 }
 
 impl NodeHealth {
-    /// True if it answers, is ready, and has disk space.
+    /// True if the node responded, is ready, and has free disk space.
     pub fn is_fine(&self) -> bool {
         self.is_ready() && !self.is_disk_low()
     }
@@ -84,7 +85,7 @@ impl NodeHealth {
         self.summary.as_ref().is_some_and(|node| node.diverged_vaults > 0)
     }
 
-    /// `ready`, or what the node does instead.
+    /// The node's state as text, such as `ready` or `unreachable`.
     pub fn state(&self) -> String {
         match (&self.summary, self.silent_seconds) {
             (None, None | Some(0)) => "unreachable".to_owned(),
@@ -113,7 +114,7 @@ impl NodeHealth {
 }
 
 impl ClusterHealth {
-    /// Combines the answers of all nodes.
+    /// Aggregates the responses of all nodes.
     pub fn of(answers: &[NodeAnswer]) -> ClusterHealth {
         let statuses: Vec<&v1::GetStatusResponse> =
             answers.iter().filter_map(|one| one.status.as_ref().ok()).collect();
@@ -131,7 +132,7 @@ impl ClusterHealth {
         self.nodes.iter().find(|node| node.name == name)
     }
 
-    /// How bad it is.
+    /// The overall severity.
     pub fn severity(&self) -> Severity {
         if self.shards.iter().any(|shard| shard.outage.is_some()) {
             return Severity::NoWrites;
@@ -142,12 +143,12 @@ impl ClusterHealth {
         if is_fine { Severity::Fine } else { Severity::Degraded }
     }
 
-    /// One sentence about the state, and one about what is safe.
+    /// A two-sentence summary: the cluster's state, and whether a node can safely be stopped.
     pub fn headline(&self) -> String {
         let severity = self.severity();
         let findings = match severity {
             _ if self.shards.is_empty() => {
-                return "DEGRADED: no node belongs to a cluster yet. Their logs say for whom they wait.".to_owned();
+                return "DEGRADED: no node belongs to a cluster yet. Check the logs for the peers that they are waiting for.".to_owned();
             }
             Severity::Fine => vec![self.size()],
             Severity::Degraded => self.findings(),
@@ -157,7 +158,7 @@ impl ClusterHealth {
         format!("{word}: {}. {}", findings.join(", "), self.advice())
     }
 
-    /// The whole report, for programs.
+    /// The full report as JSON.
     pub fn to_json(&self) -> Value {
         let shards = self.shards.iter().map(|shard| {
             json!({
@@ -178,7 +179,7 @@ impl ClusterHealth {
         })
     }
 
-    /// What may be stopped.
+    /// Whether a node can safely be stopped.
     fn advice(&self) -> &'static str {
         let has_spare = self.shards.iter().all(|shard| shard.has_spare);
         let is_waiting = self.nodes.iter().any(|node| node.summary.is_some() && !node.is_fine());
@@ -199,7 +200,7 @@ impl ClusterHealth {
         counts.map(|(count, what)| counted(count, what)).join(", ")
     }
 
-    /// What takes no writes, and why.
+    /// Describes the shards and vaults that do not accept writes, and why.
     fn outages(&self) -> Vec<String> {
         let data = || self.shards.iter().filter(|shard| shard.number != 0);
         let lost = || data().filter(|shard| !shard.has_majority);
@@ -221,13 +222,13 @@ impl ClusterHealth {
         });
         match vaults.fold(0, u64::saturating_add) {
             0 => {}
-            1 => findings.push("1 vault takes no writes".to_owned()),
-            count => findings.push(format!("{count} vaults take no writes")),
+            1 => findings.push("1 vault does not accept writes".to_owned()),
+            count => findings.push(format!("{count} vaults do not accept writes")),
         }
         findings
     }
 
-    /// What is wrong although writes succeed.
+    /// Describes the problems of a cluster that still accepts writes.
     fn findings(&self) -> Vec<String> {
         let mut findings = Vec::new();
         let mut about = |nodes: Vec<&str>, what: &str| match nodes[..] {
@@ -267,7 +268,7 @@ impl ClusterHealth {
     }
 }
 
-/// `ready`, or what a node that answered does instead.
+/// The state of a responding node as text, such as `ready`.
 pub fn node_state(node: &v1::NodeSummary) -> String {
     match node.state() {
         v1::NodeState::Ready if !node.not_ready.is_empty() => "not ready".to_owned(),
@@ -277,8 +278,8 @@ pub fn node_state(node: &v1::NodeSummary) -> String {
     }
 }
 
-/// The placement of each shard. A node's copy of the metadata may be old, so the newest entry counts. The fields that only
-/// some nodes set are merged.
+/// The placement of each shard. A node's metadata cache may be stale, so the newest entry wins. Fields that only some
+/// nodes set are merged.
 fn placements(statuses: &[&v1::GetStatusResponse]) -> BTreeMap<u64, v1::ShardPlacement> {
     let mut placed: BTreeMap<u64, v1::ShardPlacement> = BTreeMap::new();
     for other in statuses.iter().flat_map(|status| &status.shards) {
@@ -294,7 +295,7 @@ fn placements(statuses: &[&v1::GetStatusResponse]) -> BTreeMap<u64, v1::ShardPla
     placed
 }
 
-/// All nodes by name: those in the metadata, and those that answer and are not in there yet.
+/// All nodes, sorted by name: those in the metadata, and those that responded but have not joined yet.
 fn nodes(statuses: &[&v1::GetStatusResponse]) -> Vec<NodeHealth> {
     let mut nodes: BTreeMap<u64, NodeHealth> = BTreeMap::new();
     for known in statuses.iter().flat_map(|status| &status.nodes) {
@@ -305,7 +306,7 @@ fn nodes(statuses: &[&v1::GetStatusResponse]) -> Vec<NodeHealth> {
             zone: known.zone.clone(),
             ..NodeHealth::default()
         });
-        // Whoever heard from it last knows best; the node itself says 0.
+        // Use the most recent contact. The node itself reports 0.
         let silence = node.silent_seconds.unwrap_or(u64::MAX).min(known.silent_seconds);
         node.silent_seconds = Some(silence);
     }
@@ -367,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn the_headline_says_what_is_wrong_and_what_may_be_stopped() {
+    fn headline_reports_problem_and_stop_advice() {
         let three: &[&[u64]] = &[&[1, 2, 3], &[1, 2, 3], &[1, 2, 3]];
         let fine = "OK: 3 nodes, 2 shards, 9 vaults. One node may be stopped.";
         assert_eq!(headline(3, &[], three), (0, fine.to_owned()));
@@ -379,7 +380,7 @@ mod tests {
         // Shard 1 has lost its majority; `_system` and shard 2 have theirs.
         let five: &[&[u64]] = &[&[1, 2, 3, 4, 5], &[1, 4, 5], &[1, 2, 3]];
         let lost =
-            "DEGRADED: 1 of 2 shards has no majority, 3 vaults take no writes. Do not stop a node.";
+            "DEGRADED: 1 of 2 shards has no majority, 3 vaults do not accept writes. Do not stop a node.";
         assert_eq!(headline(5, &[4, 5], five), (11, lost.to_owned()));
         let (code, said) = headline(5, &[4], five);
         assert!(code == 10 && said.contains("node 3 is unreachable"), "{said}");
@@ -388,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_without_a_majority_says_which_nodes_to_start() {
+    fn shard_without_quorum_lists_nodes_to_start() {
         let problem = |down: &[u64], voters: &[u64]| {
             let health = ClusterHealth::of(&answers(7, down, &[&[1], voters]));
             health.shards[1].problem.clone()
@@ -402,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn during_a_change_of_members_both_sets_need_a_majority() {
+    fn joint_configuration_needs_quorum_in_both_voter_sets() {
         let mut all = answers(5, &[4, 5], &[&[1, 2, 3], &[1, 2, 3]]);
         for answer in &mut all {
             if let Ok(status) = &mut answer.status {
@@ -415,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn hibernated_shards_need_no_leader_and_others_do() {
+    fn leaderless_shard_is_healthy_only_when_hibernated() {
         let with = |change: fn(&mut v1::GroupStatus)| {
             let mut all = answers(3, &[], &[&[1, 2, 3], &[1, 2, 3]]);
             for status in all.iter_mut().filter_map(|one| one.status.as_mut().ok()) {
@@ -427,12 +428,12 @@ mod tests {
         assert_eq!(with(|shard| shard.is_asleep = true).severity(), Severity::Fine);
         let electing = with(|_| {});
         assert_eq!(electing.severity(), Severity::Degraded);
-        assert_eq!(electing.shards[1].problem.as_deref(), Some("elects a leader"));
+        assert_eq!(electing.shards[1].problem.as_deref(), Some("leader election in progress"));
         let damaged = with(|shard| shard.damage = "block 7".to_owned());
         assert!(damaged.shards[1].problem.as_ref().unwrap().starts_with("every replica"));
     }
 
-    /// Exit code and headline of three nodes and one data shard, after a change to the answers of these nodes.
+    /// Exit code and headline for three nodes and one data shard, after applying `change` to the responses of `nodes`.
     fn changed(nodes: &[usize], change: impl Fn(&mut v1::GetStatusResponse)) -> (u8, String) {
         let mut all = answers(3, &[], &[&[1, 2, 3], &[1, 2, 3]]);
         nodes.iter().for_each(|node| change(all[*node].status.as_mut().unwrap()));
@@ -451,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_space_is_an_outage_exactly_when_writes_fail() {
+    fn disk_space_is_outage_only_when_writes_fail() {
         use v1::DiskLevel::{Full, Low};
         assert_reported(changed(&[2], disk(Low)), 10, "node 2 is low on disk space");
         assert_reported(changed(&[2], disk(Full)), 10, "2 shards: the disk is full on node 2");
@@ -466,17 +467,17 @@ mod tests {
     }
 
     #[test]
-    fn outages_of_a_running_majority_are_named() {
+    fn outage_is_reported_despite_running_quorum() {
         let partitioned = changed(&[0, 1, 2], |status| {
             (status.groups[1].leader_node_id, status.groups[1].is_leaderless) = (0, true);
         });
         assert_reported(partitioned, 11, "shard 1: no leader is elected on nodes 0, 1 and 2");
         let stopped = changed(&[0], |status| status.groups[1].is_stopped = true);
-        assert_reported(stopped, 11, "shard 1: damaged and stopped on node 0");
+        assert_reported(stopped, 11, "shard 1: replica is corrupt and stopped on node 0");
         let diverged = changed(&[0], |status| status.groups[1].diverged_vaults = 1);
-        assert_reported(diverged, 11, "on the leader, node 0, 1 vault takes no writes");
+        assert_reported(diverged, 11, "on the leader, node 0, 1 vault does not accept writes");
         let stalled = changed(&[1], |status| status.shards[1].stalled_vaults = 2);
-        assert_reported(stalled, 11, "shard 1: a vault move is stalled, 2 vaults take no writes");
+        assert_reported(stalled, 11, "shard 1: a vault move is stalled, 2 vaults do not accept writes");
         let recovering = changed(&[1], |status| status.shards[1].is_recovering = true);
         assert_reported(recovering, 11, "until the quorum recovery ends, 3 vaults");
         let all_in = |state| changed(&[0, 1, 2], |one| one.node.as_mut().unwrap().set_state(state));
@@ -485,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn voter_that_is_no_current_copy_degrades_its_shard() {
+    fn unhealthy_voter_degrades_shard() {
         let lagging = changed(&[2], |status| status.groups[1].is_lagging = true);
         assert_reported(lagging, 10, "shard 1: the replica lags behind on node 2");
         let cut_off = changed(&[2], |status| status.groups[1].is_leaderless = true);
@@ -516,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_sorted_by_ordinal_and_outsiders_are_shown() {
+    fn nodes_are_sorted_by_ordinal_and_include_unjoined() {
         let mut all = answers(11, &[3], &[&[1, 2, 3]]);
         let node = v1::NodeSummary { name: "new".to_owned(), ..v1::NodeSummary::default() };
         let status = v1::GetStatusResponse { node: Some(node), ..Default::default() };

@@ -1,6 +1,6 @@
-//! The client's settings: addresses, timeouts, trust and the state directory.
+//! Client configuration: addresses, timeouts, trust and the state directory.
 //!
-//! Holds values and checks them. Must never read the environment or the disk.
+//! Validation reads neither the environment nor the disk.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -15,29 +15,31 @@ use crate::transport::retry::RetryPolicy;
 /// By default a write uses a stream whenever another one is in flight.
 const STREAM_WRITES_FROM: usize = 2;
 
-/// Where the client's trust in a cluster comes from.
+/// The source of the client's trust bundle.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum TrustSource {
-    /// From the bundle pinned in `state_dir`, if there is one; without it verified reads are refused.
+    /// The bundle pinned in `state_dir`, if any. Without one, verified reads fail.
     #[default]
     Pinned,
     /// From a trust file provided by an operator.
     File(PathBuf),
     /// Like `File`, from a bundle that the application has already read.
     Bundle(TrustBundle),
-    /// The first answer of the cluster is trusted and pinned in `state_dir`; later ones must match it.
+    /// Trust on first use: the first bundle from the cluster is pinned in `state_dir`, and later ones must chain from
+    /// it.
     FirstUse,
 }
 
-/// What prevents others who may write to a vault from using this client's ID, with its sequence and idempotency keys.
+/// Prevents other writers to a vault from using this client's ID, and with it its sequence numbers and idempotency
+/// keys.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub enum ClientGuard {
-    /// A generated secret: stored in the state directory if there is one, otherwise drawn by each process.
+    /// A generated secret, persisted in the state directory if there is one, otherwise generated per process.
     #[default]
     Own,
     /// This secret, for processes that share one ID: 16 to 256 printable characters, without spaces.
     Secret(String),
-    /// Nothing: anybody can use the ID, as with clients that do not support secrets.
+    /// No secret: any writer can use the ID, as with clients that do not support secrets.
     Open,
 }
 
@@ -55,26 +57,26 @@ impl fmt::Debug for ClientGuard {
 /// client that writes and does not verify what it reads.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// Nodes to start with, each `host:port` or `http://host:port`; or one address that reaches any of them. A host is
-    /// an IP address or a name. The client learns the other nodes from them.
+    /// Seed nodes, each `host:port` or `http://host:port`, or one load-balanced address. A host is an IP address or a
+    /// DNS name. The client discovers the other nodes from them.
     ///
-    /// `unix:PATH` is a node's own socket, through which its administrators may do everything. With that alone, the client
-    /// connects to no other node.
+    /// `unix:PATH` is a node's admin socket, which grants full access. If only sockets are listed, the client connects
+    /// to no other node.
     pub addresses: Vec<String>,
-    /// Encrypts all connections with the files of this directory: `ca.crt` has the authorities that vouch for the nodes, and
-    /// `tls.crt` and `tls.key`, if they are there, prove who the client is. They are read again for each new connection.
+    /// Enables TLS with the files in this directory: `ca.crt` holds the CA certificates for the nodes, and the optional
+    /// `tls.crt` and `tls.key` hold the client certificate. The files are reloaded for each new connection.
     pub tls_dir: Option<PathBuf>,
-    /// Whose signatures count in verified reads.
+    /// The root of trust for verified reads.
     pub trust: TrustSource,
-    /// Directory for checkpoints, pinned trust and evidence of forks, created if it is missing. It belongs to one
-    /// client or to several on one machine. There is no default: a library does not choose where to write.
+    /// Directory for checkpoints, the pinned trust bundle and fork evidence; created if missing. Several clients on one
+    /// machine may share it. There is no default, because a library should not choose where to write.
     pub state_dir: Option<PathBuf>,
     /// Lets a client with a trust file run without `state_dir`. It then keeps checkpoints in memory only: after a
     /// restart it does not detect a rolled-back history, and it saves no evidence of forks.
     pub forgets_checkpoints: bool,
-    /// Longest time that a call may take, including retries.
+    /// Overall timeout of a call, including retries.
     pub deadline: Duration,
-    /// Longest time that a single attempt may take before another node is tried.
+    /// Timeout of a single attempt, after which another node is tried.
     pub attempt_timeout: Duration,
     /// Timeout for establishing a TCP and HTTP/2 connection.
     pub connect_timeout: Duration,
@@ -85,7 +87,7 @@ pub struct ClientConfig {
     pub stream_writes_from: usize,
     /// Name under which the cluster deduplicates this client's writes: at most 256 bytes, 40 fewer with a guard.
     pub client_id: String,
-    /// Prevents others from using that name.
+    /// Protects `client_id` from use by other clients.
     pub client_guard: ClientGuard,
     /// How failed attempts are retried.
     pub retry: RetryPolicy,
@@ -106,8 +108,8 @@ impl ClientConfig {
         }
     }
 
-    /// Settings for the cluster behind `addresses`, with a random client ID. They contain neither trust nor a state
-    /// directory: verified calls are refused with [`ClientError::NoTrust`] until `trust` and `state_dir` are set.
+    /// Default settings for the cluster at `addresses`, with a random client ID. Verified calls fail with
+    /// [`ClientError::NoTrust`] until `trust` and `state_dir` are set.
     pub fn new(addresses: Vec<String>) -> ClientConfig {
         ClientConfig {
             addresses,
@@ -126,31 +128,31 @@ impl ClientConfig {
         }
     }
 
-    /// Checks everything that can be checked without a cluster.
+    /// Validates the settings without contacting a cluster.
     pub(crate) fn check(&self) -> Result<(), ClientError> {
         let refuse = |what: &str| Err(ClientError::Config(what.to_owned()));
         if self.addresses.is_empty() {
-            return refuse("no address is given");
+            return refuse("addresses must not be empty");
         }
         if self.client_id.is_empty() || self.client_id.len() > CLIENT_ID_BYTES_MAX {
-            return refuse("client_id must have 1 to 256 bytes");
+            return refuse("client_id must be 1 to 256 bytes long");
         }
         if self.connections_per_node == 0 {
             return refuse("connections_per_node must be at least 1");
         }
         if self.deadline.is_zero() || self.attempt_timeout.is_zero() {
-            return refuse("deadline and attempt_timeout must be longer than zero");
+            return refuse("deadline and attempt_timeout must be greater than zero");
         }
         if self.retry.backoff_min > self.retry.backoff_max {
-            return refuse("retry.backoff_min must not be longer than retry.backoff_max");
+            return refuse("retry.backoff_min must not exceed retry.backoff_max");
         }
         if self.trust == TrustSource::FirstUse && self.state_dir.is_none() {
-            return refuse("trust on first use needs state_dir, where the first answer is pinned");
+            return refuse("trust on first use needs state_dir to pin the trust bundle");
         }
         let verifies = matches!(self.trust, TrustSource::File(_) | TrustSource::Bundle(_));
         if verifies && self.state_dir.is_none() && !self.forgets_checkpoints {
             return refuse(
-                "a trust file needs state_dir, where checkpoints are remembered; set forgets_checkpoints to do without",
+                "a trust file needs state_dir to store checkpoints; set forgets_checkpoints to keep them in memory only",
             );
         }
         Ok(())

@@ -1,6 +1,6 @@
-//! All errors of a call, as values that a program can act on.
+//! Typed client errors.
 //!
-//! Must never lose the reason, the metadata or the retry advice that a node gave.
+//! They preserve the reason, metadata and retry delay that the server returned.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,21 +15,21 @@ use tonic_types::StatusExt;
 
 use crate::reason::Reason;
 
-/// A node's refusal.
+/// An error returned by a node.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("{reason}: {message}")]
 pub struct ServerError {
     /// The gRPC code.
     pub code: Code,
-    /// The reason, for programs.
+    /// Machine-readable reason.
     pub reason: Reason,
-    /// The reason, for people.
+    /// Human-readable message.
     pub message: String,
     /// Details of the reason: limits, floors, the leader's address.
     pub metadata: BTreeMap<String, String>,
-    /// The invalid fields of the request, each with what is wrong.
+    /// The invalid request fields, as pairs of field name and description.
     pub fields: Vec<(String, String)>,
-    /// How long the node asks the client to wait before a retry.
+    /// The retry delay that the node requested.
     pub retry_after: Option<Duration>,
 }
 
@@ -56,7 +56,7 @@ impl ServerError {
         }
     }
 
-    /// Parses a refusal that arrived as a message on a stream.
+    /// Parses an error that arrived as a message on a stream.
     pub(crate) fn from_refusal(refusal: v1::Refusal) -> ServerError {
         let message = refusal.message;
         let pair = |field: String| (field, message.clone());
@@ -70,7 +70,7 @@ impl ServerError {
         }
     }
 
-    /// The leader's address, if the refusal contains it.
+    /// The leader hint, if the error contains one.
     pub fn leader_address(&self) -> Option<&str> {
         self.metadata.get("leader_address").map(String::as_str).filter(|text| !text.is_empty())
     }
@@ -83,9 +83,9 @@ pub enum RejectionCode {
     KeyExists,
     /// The key does not exist, and the condition requires that it does.
     KeyNotFound,
-    /// The key has another version.
+    /// The key's version differs from the expected one.
     VersionMismatch,
-    /// The key has another value.
+    /// The key's value differs from the expected one.
     ValueMismatch,
     /// The sequence number belongs to an earlier transaction.
     AlreadyCommitted,
@@ -97,11 +97,11 @@ pub enum RejectionCode {
     Unknown(i32),
 }
 
-/// A write that had no effect.
+/// A write that was rejected and had no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[error("the write had no effect ({code:?}): {message}")]
+#[error("write rejected ({code:?}): {message}")]
 pub struct WriteRejection {
-    /// Why.
+    /// The reason for the rejection.
     pub code: RejectionCode,
     /// The key whose condition failed; empty if no condition did.
     pub key: String,
@@ -109,7 +109,7 @@ pub struct WriteRejection {
     pub current_version: Option<u64>,
     /// That key's value, if the key exists and the value is small.
     pub current_value: Option<Vec<u8>>,
-    /// An explanation for people.
+    /// Human-readable message.
     pub message: String,
     /// The earlier transaction with the same sequence number or idempotency key.
     pub committed_tx: Option<TxId>,
@@ -120,9 +120,9 @@ pub struct WriteRejection {
 /// Why a call failed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum ClientError {
-    #[error("bad configuration: {0}")]
+    #[error("invalid configuration: {0}")]
     Config(String),
     /// The request is invalid; it was not sent.
     #[error(transparent)]
@@ -130,82 +130,82 @@ pub enum ClientError {
     /// An ID is larger than the wire format allows; the request was not sent.
     #[error("{field} {value} is out of range")]
     IdOutOfRange { field: &'static str, value: u64 },
-    /// A node refused the request.
+    /// A node returned an error.
     #[error(transparent)]
     Server(Box<ServerError>),
     /// The write reached the cluster and had no effect.
     #[error(transparent)]
     Rejected(Box<WriteRejection>),
-    /// No node could be reached, or the connection broke. Names the last node tried.
+    /// No node was reachable, or the connection was lost. `address` is the last node tried.
     #[error("{address}: {message}")]
     Unreachable { address: String, message: String },
-    #[error("no answer within {waited:?}{}", unknown_suffix(*.outcome_unknown))]
+    #[error("deadline exceeded after {waited:?}{}", unknown_suffix(*.outcome_unknown))]
     DeadlineExceeded {
         waited: Duration,
-        /// The call writes and may have taken effect.
+        /// The call is a write and may have taken effect.
         outcome_unknown: bool,
         /// How the previous attempt failed, if there was one.
         #[source]
         last: Option<Box<ClientError>>,
     },
-    /// The call writes, and may have taken or may still take effect. Another attempt would not clear that up: the call
-    /// cannot be repeated safely, or a condition failed on a retry while an earlier attempt may still arrive and find
-    /// the condition true.
+    /// The write may have taken effect or may still do so, and a retry would not resolve this. Either the call is not
+    /// idempotent, or a condition failed on a retry while an earlier attempt may still arrive and succeed.
     #[error("the outcome is unknown: {0}")]
     OutcomeUnknown(#[source] Box<ClientError>),
-    /// Other calls have used up this client's retry budget.
-    #[error("the retry budget is spent; the last failure was: {last}")]
+    /// This client's shared retry budget is exhausted.
+    #[error("retry budget exhausted; last error: {last}")]
     RetryBudgetSpent {
         #[source]
         last: Box<ClientError>,
-        /// The call writes and may have taken effect.
+        /// The call is a write and may have taken effect.
         outcome_unknown: bool,
     },
-    #[error("the answer's {0} is missing or malformed")]
+    #[error("response field {0} is missing or malformed")]
     Malformed(&'static str),
     /// A watch repeatedly received blocks out of order.
     #[error(
-        "block {expected} of vault {vault} is missing from the watch, which went on with {found}"
+        "watch of vault {vault} skipped blocks: expected height {expected}, received {found}"
     )]
     WatchGap { vault: VaultRef, expected: u64, found: u64 },
     /// The state directory is unusable.
     #[error("{}: {source}", path.display())]
     State { path: PathBuf, source: std::io::Error },
-    /// A file in the state directory is not what the client wrote.
-    #[error("{} is damaged: {what}", path.display())]
+    /// A file in the state directory is corrupt.
+    #[error("{} is corrupt: {what}", path.display())]
     StateDamaged { path: PathBuf, what: String },
     #[error(
-        "there is no trust bundle: give a trust file, or allow trust on first use with a state directory"
+        "no trust bundle is configured; provide a trust file, or enable trust on first use with a state directory"
     )]
     NoTrust,
-    #[error("vault {0} does not exist, as the directory proves")]
+    #[error("vault {0} does not exist (verified against the cluster metadata)")]
     VaultAbsent(VaultRef),
-    #[error("namespace {0:?} does not exist, as the directory proves")]
+    #[error("namespace {0:?} does not exist (verified against the cluster metadata)")]
     NamespaceAbsent(String),
     #[error("the list has more than {max} items")]
     ListTooLong { max: usize },
-    #[error("the checkpoint of vault {0} is being replaced by other readers too often")]
+    #[error("failed to store the checkpoint of vault {0}: too many concurrent updates by other readers")]
     CheckpointContended(VaultRef),
-    /// A trust rule, a signature or a proof does not hold.
+    /// A trust rule, signature or proof failed verification.
     #[error(transparent)]
     Verification(Box<VerificationError>),
 }
 
 fn unknown_suffix(outcome_unknown: bool) -> &'static str {
-    if outcome_unknown { "; whether the write happened is unknown" } else { "" }
+    if outcome_unknown { "; the outcome of the write is unknown" } else { "" }
 }
 
 /// Why something failed verification.
 #[derive(Debug, Error)]
 #[non_exhaustive]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum VerificationError {
     /// A proof, a signature or a trust rule is invalid.
     #[error(transparent)]
     Refused(#[from] VerifyError),
     /// Two valid signed checkpoints contradict each other: history was rewritten, or there are two versions of it.
     #[error(
-        "FORK of the log of vault {vault}: what {known_size} blocks were known to be and what {offered_size} are now said to be contradict each other{}",
+        "FORK detected in the log of vault {vault}: the known checkpoint of size {known_size} is inconsistent with \
+         the received checkpoint of size {offered_size}{}",
         evidence_text(.evidence)
     )]
     Fork {
@@ -218,19 +218,21 @@ pub enum VerificationError {
     /// A saved proof is malformed or incomplete, or a proved metadata entity cannot be used.
     #[error(transparent)]
     SavedProof(SavedProofError),
-    /// The sequence number of the newest bundle is the same as the pinned one's or lower.
+    /// The cluster's bundle chain covers the pinned sequence number, or ends before it, but does not contain the pinned
+    /// bundle.
     #[error(
-        "the cluster shows trust bundle {offered}, which differs from the pinned bundle {pinned}"
+        "the cluster returned trust bundle {offered}, which differs from the pinned bundle {pinned}"
     )]
     TrustChanged { pinned: u64, offered: u64 },
-    /// The cluster does not prove that the pinned bundle vouches for the newer ones.
+    /// The cluster has no chain of links from the pinned bundle to the newer ones.
     #[error(
-        "the cluster has trust bundle {offered}, the pinned one is {pinned}: get the new one from an operator"
+        "the cluster's trust bundle {offered} does not chain from the pinned bundle {pinned}; get the new bundle \
+         from an operator"
     )]
     TrustSuperseded { pinned: u64, offered: u64 },
-    /// Two proved states contradict each other. Whoever signed both did not compute one from the other.
+    /// Two verified states contradict each other: the signers did not derive the later one from the earlier one.
     #[error(
-        "the history of {key} is broken: the record of block {later} does not commit to what was there after block {height}"
+        "the history of {key} is broken: the record of block {later} does not commit to the record at height {height}"
     )]
     BrokenHistory { key: String, height: u64, later: u64 },
     #[error("malformed trust bundle: {0}")]
@@ -239,8 +241,8 @@ pub enum VerificationError {
 
 fn evidence_text(evidence: &Option<PathBuf>) -> String {
     match evidence {
-        Some(path) => format!("; both notes are kept in {}", path.display()),
-        None => "; there is no state directory to keep both notes in".to_owned(),
+        Some(path) => format!("; both signed checkpoints are saved in {}", path.display()),
+        None => "; the signed checkpoints were not saved because there is no state directory".to_owned(),
     }
 }
 
@@ -266,7 +268,7 @@ impl From<SavedProofError> for ClientError {
 }
 
 impl ClientError {
-    /// The reason that a node gave, even if it was for the last failure before the call gave up.
+    /// The reason that a node returned, including for the last attempt of a call that timed out or ran out of retries.
     pub fn reason(&self) -> Option<&Reason> {
         match self {
             ClientError::Server(error) => Some(&error.reason),
@@ -288,7 +290,7 @@ impl ClientError {
         }
     }
 
-    /// True if an answer failed verification.
+    /// True if a response failed verification.
     pub fn is_verification_refusal(&self) -> bool {
         matches!(self, ClientError::Verification(_))
     }

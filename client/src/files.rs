@@ -20,7 +20,7 @@ pub const FILE_MODE: u32 = 0o600;
 /// Suffix of temporary files. Only a killed process or an interrupted resumable writer leaves one behind.
 pub const PART_SUFFIX: &str = ".part";
 const DIRECTORY_MODE: u32 = 0o700;
-/// Bytes of the destination's name in that of its temporary file; file systems allow 255 in all.
+/// Maximum bytes of the destination name used in the temporary file name. File systems limit names to 255 bytes.
 const PREFIX_BYTES_MAX: usize = 200;
 
 /// What to do if the destination exists.
@@ -55,10 +55,10 @@ impl AtomicFile {
         Ok(AtomicFile { temporary, destination: path.to_owned(), if_exists })
     }
 
-    /// Opens `NAME.part` with the content that an earlier process left there, or creates it. It is kept on drop, and an
-    /// exclusive lock keeps out other writers. The destination is never replaced.
+    /// Opens `NAME.part` with the content that an earlier process left there, or creates it. The file is kept on drop,
+    /// and an exclusive lock excludes other writers. The destination is never replaced.
     ///
-    /// Errors: those of [`AtomicFile::create`]; another process is writing it; it is a link or another user's file.
+    /// Fails like [`AtomicFile::create`], and also if the file is locked, is a link, or belongs to another user.
     pub fn resume(path: &Path) -> io::Result<AtomicFile> {
         check_destination(path, IfExists::Fail)?;
         let part = with_suffix(path, PART_SUFFIX);
@@ -68,7 +68,7 @@ impl AtomicFile {
             }
             created => (created?, true),
         };
-        let busy = || io::Error::new(ErrorKind::ResourceBusy, "another process is writing it");
+        let busy = || io::Error::new(ErrorKind::ResourceBusy, "another process is writing to the file");
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => busy(),
             TryLockError::Error(error) => error,
@@ -105,8 +105,8 @@ impl AtomicFile {
         self.temporary.as_file()
     }
 
-    /// Makes the content durable under the destination's name. Errors: I/O, or the destination was created meanwhile
-    /// and may not be replaced.
+    /// Syncs the file and renames it to the destination. Fails on an I/O error, or if the destination was created in
+    /// the meantime and may not be replaced.
     pub fn commit(self) -> io::Result<()> {
         let AtomicFile { temporary, destination, if_exists } = self;
         temporary.as_file().sync_all()?;
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_writers_do_not_mix_and_the_first_commit_wins() {
+    fn concurrent_writers_are_isolated_and_first_commit_wins() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("backup");
         let mut first = AtomicFile::create(&path, IfExists::Fail).unwrap();
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn resumable_file_has_one_writer_and_survives_it() {
+    fn resume_locks_file_and_keeps_partial_content() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("export");
         let mut first = AtomicFile::resume(&path).unwrap();

@@ -1,6 +1,6 @@
-//! Items as lines of JSON: the format of exports, imports and snapshot files of a vault.
+//! The JSON Lines format of vault exports, imports and snapshot files.
 //!
-//! Owns how an item is written. Must never omit anything that an import needs.
+//! Each line is one entity or relationship, with every field that an import needs.
 
 use std::io::{self, Write};
 
@@ -25,8 +25,8 @@ struct RelationshipLine<'a> {
     subject: &'a str,
 }
 
-/// Writes an entity as a line: `value` if it is text, otherwise `value_hex`, and `expires_at` (Unix seconds) unless it
-/// is 0, which means never. Errors: those of `out`.
+/// Writes an entity as one line, with `value` if it is valid UTF-8 and `value_hex` otherwise. `expires_at` is in Unix
+/// seconds and is omitted if 0 (never).
 pub fn write_entity(
     out: &mut impl Write,
     key: &str,
@@ -43,7 +43,7 @@ pub fn write_entity(
     write_line(out, &line)
 }
 
-/// Writes a relationship as a line. Errors: those of `out`.
+/// Writes a relationship as one line.
 pub fn write_relationship(
     out: &mut impl Write,
     resource: &str,
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_what_has_always_been_exported() {
+    fn line_format_is_stable() {
         let mut out = Vec::new();
         write_entity(&mut out, "k\n\"", b"text", 0).unwrap();
         write_entity(&mut out, "k", &[0xff, 0], 9).unwrap();

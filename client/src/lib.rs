@@ -1,15 +1,15 @@
-//! The client of a ledger cluster: calls, retries, leaders, proofs.
+//! Rust client for a Ledger cluster, with retries, leader routing and proof verification.
 //!
-//! Owns everything between an application and the wire. Answers of verified reads are checked here with `ledger-proof`
-//! and never just trusted. Must never print, and never read the environment.
+//! Responses to verified reads are checked locally with `ledger-proof`. The library never prints and never reads
+//! environment variables.
 //!
-//! `transport` sends calls and retries them, `verifier` checks answers and remembers what it checked, and `client` has
-//! the public methods on top of both. Nothing refers to a layer above its own.
+//! There are three layers, and none depends on a higher one: `transport` sends and retries requests, `verifier` checks
+//! responses and stores checkpoints, and `client` builds the public API on both.
 //!
 //! # Which calls verify
 //!
-//! A call verifies if its name or the type of its answer says so. These calls check their answers against the
-//! signatures of a majority and against the remembered checkpoint of the log:
+//! Verified calls are marked by their name or result type. They check responses against the signatures of a quorum and
+//! against the stored checkpoint of the log:
 //!
 //! - [`Client::verified_get`], [`Client::verified_list`], [`Client::whole_verified_list`]
 //! - [`Client::receipt`], [`Client::key_history`], [`Client::extend_checkpoint`], [`Client::compare_checkpoints`]
@@ -17,16 +17,16 @@
 //!   [`Client::verified_header`]
 //! - [`audit`], which replays a vault and compares its replicas
 //!
-//! All others trust the node that answers: [`Client::read`], [`Client::batch_read`], [`Client::check_relationship`],
+//! All others trust the responding node: [`Client::read`], [`Client::batch_read`], [`Client::check_relationship`],
 //! [`Client::list_entities`], [`Client::list_relationships`], [`Client::list_resources`], [`Client::tip`],
 //! [`Client::block`], [`Client::blocks`], [`Client::export`], watches, status, and the acknowledgement of a write until
-//! its receipt is fetched. They cost less, and one dishonest node is enough to falsify them.
+//! its receipt is fetched. They are cheaper, but a single Byzantine node can falsify them.
 //!
 //! Proofs are bound to IDs. Resolve a name with [`Client::verified_namespace_id`] before a verified call:
 //! [`Client::namespace_by_name`] lets one node choose the namespace. Each result has its [`Query`], and a block header
 //! with the vault and the block time.
 //!
-//! Start from [`ClientConfig::verifying`]: it sets whom to trust and where to store checkpoints.
+//! Start from [`ClientConfig::verifying`]: it sets the trust file and the checkpoint directory.
 
 mod client;
 mod config;

@@ -1,8 +1,8 @@
-//! Many writes in progress at once, over one stream to each leader node.
+//! Write pipelining: multiplexes concurrent writes over one stream per leader node.
 //!
-//! Owns the window of a pipeline and what happens to a write between its attempts: which node, what a failure means,
-//! when to resend. Every attempt of a write carries the same idempotency key. Must never report a failed condition as a
-//! result while an earlier attempt without an answer may still commit.
+//! The pipeline bounds the in-flight window and handles routing and retries for each write. Every attempt of a write
+//! carries the same idempotency key. A failed condition is never reported as final while an earlier, unacknowledged
+//! attempt may still commit.
 
 pub(crate) mod in_flight;
 mod link;
@@ -29,24 +29,24 @@ use crate::transport::nodes::Node;
 use crate::transport::progress::{CallAnswer, CallKind, Charge, Progress};
 use link::Link;
 
-/// Writes of one vault that fail within this time of each other count as one failure, and are charged once.
+/// Failures of writes to one vault within this interval count as one event, and are charged to the retry budget once.
 const SAME_EVENT: Duration = Duration::from_millis(10);
-/// Vaults whose last failure is remembered; above this the memory is cleared.
+/// Maximum vaults whose last failure is tracked. The map is cleared when it is full.
 const VAULTS_MAX: usize = 4_096;
-/// After a node or a proxy has refused to open a stream, writes are sent as unary calls for this long.
+/// How long writes fall back to unary calls after a node or a proxy rejects a stream.
 const UNARY_FALLBACK_TIME: Duration = Duration::from_secs(10);
 
 /// Limits for the writes in progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PipelineOptions {
-    /// Most writes in progress, to all nodes together; at least 1.
+    /// Maximum in-flight writes across all nodes; at least 1.
     pub writes_max: usize,
     /// Approximate limit for their total size in bytes. A larger write is sent alone.
     pub bytes_max: usize,
 }
 
 impl Default for PipelineOptions {
-    /// The limits of one stream of a node.
+    /// The server's per-stream limits.
     fn default() -> PipelineOptions {
         PipelineOptions { writes_max: STREAM_WRITES_MAX, bytes_max: STREAM_BYTES_MAX }
     }
@@ -59,7 +59,7 @@ impl Default for PipelineOptions {
 #[derive(Clone, Debug)]
 pub struct WritePipeline(Arc<OpenPipeline>);
 
-/// A submitted write. It continues if this is dropped; only its outcome is lost.
+/// A submitted write. Dropping this does not cancel the write; it only discards the outcome.
 #[derive(Debug)]
 pub struct PendingWrite {
     answer: oneshot::Receiver<Result<CallAnswer<v1::WriteResponse>, ClientError>>,
@@ -100,13 +100,13 @@ struct PipelineState {
 #[derive(Debug, Default)]
 struct Links {
     links: HashMap<Arc<str>, Arc<Link>>,
-    /// No more writes will be submitted.
+    /// True once no more writes can be submitted.
     is_closed: bool,
-    /// Until then no stream is used.
+    /// Writes use unary calls until this time.
     unary_until: Option<Instant>,
 }
 
-/// Exists as long as writes can be submitted.
+/// Closes the pipeline's links when the last handle is dropped.
 #[derive(Debug)]
 struct OpenPipeline {
     shared: Arc<PipelineState>,
@@ -136,8 +136,8 @@ impl WritePipeline {
         WritePipeline(Arc::new(OpenPipeline { shared }))
     }
 
-    /// Submits a transaction as soon as the window has room for it: all of its operations are applied in order, or
-    /// none. Errors: an invalid request; it was not sent.
+    /// Submits a transaction, waiting if the window is full. Its operations are applied atomically and in order. Fails
+    /// without sending if the request is invalid.
     pub async fn submit(
         &self,
         vault: VaultRef,
@@ -148,8 +148,7 @@ impl WritePipeline {
         self.submit_encoded(vault, body).await
     }
 
-    /// Submits an encoded `WriteRequest` to this vault, for tools that prepare their requests. It must carry an
-    /// idempotency key of its own.
+    /// Submits a pre-encoded `WriteRequest` for this vault. It must carry a unique idempotency key.
     pub async fn submit_encoded(
         &self,
         vault: VaultRef,
@@ -169,7 +168,7 @@ impl WritePipeline {
         Ok(shared.send(body, progress, WhenDropped::Continue, (write, bytes)))
     }
 
-    /// Submits an encoded write if the window has room for it now. It is not retried once its result is dropped.
+    /// Submits an encoded write unless the window is full. It is not retried once its result is dropped.
     pub(crate) fn try_submit(&self, progress: Progress, body: Bytes) -> Option<PendingWrite> {
         let shared = &self.0.shared;
         if body.len() > REQUEST_BYTES_MAX {
@@ -253,7 +252,7 @@ impl PipelineState {
         links.links.insert(address, link);
     }
 
-    /// Stops using streams for a while, and sends the writes of one that was refused before it was read.
+    /// Temporarily switches to unary calls, and resends the writes of a stream that was rejected before it was read.
     fn fall_back_to_unary(self: &Arc<Self>, entries: impl Iterator<Item = Entry>) {
         self.links.lock().unary_until = Some(Instant::now() + UNARY_FALLBACK_TIME);
         entries.for_each(|entry| self.dispatch(entry));

@@ -1,17 +1,17 @@
-//! Machine-readable reasons of refusals, as in `google.rpc.ErrorInfo`.
+//! Machine-readable error reasons, as in `google.rpc.ErrorInfo`.
 //!
-//! Only a table: `attempt` decides what a reason means for retries.
+//! The retry policy for each reason is in `attempt`.
 
 use std::fmt;
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
-        /// Why a node refused a request.
+        /// The reason why a node rejected a request.
         #[derive(Clone, PartialEq, Eq, Debug)]
         #[non_exhaustive]
         pub enum Reason {
             $($(#[$doc])* $name,)*
-            /// The answer contains no reason: it comes from an old server version or from a proxy.
+            /// The error has no reason: it comes from an old server version or from a proxy.
             Missing,
             /// A reason unknown to this version of the client.
             Other(String),
@@ -27,7 +27,7 @@ macro_rules! reasons {
                 }
             }
 
-            /// Its name on the wire, empty for [`Reason::Missing`].
+            /// The wire name; empty for [`Reason::Missing`].
             pub fn as_str(&self) -> &str {
                 match self {
                     $(Reason::$name => $text,)*
@@ -40,41 +40,41 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Another node leads the shard, and forwarding failed. Nothing was done.
+    /// Another node leads the shard, and forwarding failed. The request had no effect.
     NotLeader = "NOT_LEADER",
-    /// The shard has no leader at the moment. Nothing was done.
+    /// The shard currently has no leader. The request had no effect.
     NoLeader = "NO_LEADER",
     /// The node is partitioned from the shard's quorum or far behind it, so it serves no watch. Another node may.
     NoQuorum = "NO_QUORUM",
-    /// The vault has moved to another shard. Nothing was done.
+    /// The vault has moved to another shard. The request had no effect.
     WrongShard = "WRONG_SHARD",
-    /// The node does not serve yet.
+    /// The node is not ready to serve requests yet.
     NotReady = "NOT_READY",
-    /// The node is about to stop.
+    /// The node is shutting down.
     Draining = "DRAINING",
     /// The write may or may not have happened. Only the same idempotency key makes a retry safe.
     OutcomeUnknown = "OUTCOME_UNKNOWN",
-    /// Too many requests are queued. Nothing was done.
+    /// Too many requests are queued. The request had no effect.
     Overloaded = "OVERLOADED",
-    /// The namespace exceeds its rate limit on the node. Nothing was done.
+    /// The namespace exceeds its rate limit on the node. The request had no effect.
     RateLimited = "RATE_LIMITED",
     /// The node has reached its limit of data streams.
     TooManyStreams = "TOO_MANY_STREAMS",
     /// A stream was idle for too long, or the client did not read from it.
     IdleStream = "IDLE_STREAM",
-    /// The request was corrupted between two nodes. Nothing was done.
+    /// The request was corrupted between two nodes and had no effect.
     MessageDamaged = "MESSAGE_DAMAGED",
-    /// The client ID is protected by another secret.
+    /// The client ID is protected by a different secret.
     WrongClientSecret = "WRONG_CLIENT_SECRET",
-    /// The cluster is closed, and the client lacks the role for this.
+    /// Authorization is enabled, and the client lacks the required role.
     NotPermitted = "NOT_PERMITTED",
-    /// A change of roles, or of whether they count, cannot be made.
+    /// A change of roles or of the authorization mode was rejected.
     AccessRefused = "ACCESS_REFUSED",
     /// The node has reached its limit of watches.
     TooManyWatches = "TOO_MANY_WATCHES",
     /// A watch was not read for too long; the metadata contain the height at which to resume.
     SlowWatcher = "SLOW_WATCHER",
-    /// The complete answer would exceed the size limit; request pages instead.
+    /// The complete response would exceed the size limit; use pagination.
     AnswerTooLarge = "ANSWER_TOO_LARGE",
     /// The deadline passed.
     DeadlineExceeded = "DEADLINE_EXCEEDED",
@@ -82,13 +82,13 @@ reasons! {
     NamespaceNotFound = "NAMESPACE_NOT_FOUND",
     /// The namespace is deleted; its ID is never used again.
     NamespaceDeleted = "NAMESPACE_DELETED",
-    /// A change of nodes or shards cannot be made; the metadata name the obstacle.
+    /// A change of nodes or shards was rejected; the metadata name the blocker.
     ChangeRefused = "CHANGE_REFUSED",
     /// The namespace still has vaults, which must be deleted first; the metadata contain their number.
     NamespaceNotEmpty = "NAMESPACE_NOT_EMPTY",
-    /// Some nodes do not support the requested feature level, or do not answer; the metadata contain their names.
+    /// Some nodes do not support the requested feature level, or do not respond; the metadata contain their names.
     FeatureLevelUnknown = "FEATURE_LEVEL_UNKNOWN",
-    /// The request needs a higher feature level of the cluster, which an operator raises after an update.
+    /// The request needs a higher cluster feature level, which an operator raises after an upgrade.
     FeatureLevelTooLow = "FEATURE_LEVEL_TOO_LOW",
     /// There is no such vault.
     VaultNotFound = "VAULT_NOT_FOUND",
@@ -112,7 +112,7 @@ reasons! {
     InvalidArgument = "INVALID_ARGUMENT",
     /// The client uses sequence numbers for some writes and idempotency keys for others.
     SequenceContractMixed = "SEQUENCE_CONTRACT_MIXED",
-    /// The page token belongs to another query or is damaged.
+    /// The page token belongs to another query or is corrupt.
     InvalidPageToken = "INVALID_PAGE_TOKEN",
     /// The request cannot be decoded.
     MalformedMessage = "MALFORMED_MESSAGE",
@@ -122,9 +122,9 @@ reasons! {
     UnknownService = "UNKNOWN_SERVICE",
     /// The node's disk is too full for the request; the metadata contain the free and the required space.
     DiskSpaceLow = "DISK_SPACE_LOW",
-    /// The cluster does not offer this call, because it does the same by other means.
+    /// The method is intentionally unsupported; the cluster provides the same function in another way.
     NotOffered = "NOT_OFFERED",
-    /// The node does not offer this call yet.
+    /// The method is not implemented yet.
     NotYetBuilt = "NOT_YET_BUILT",
     /// The node's store failed.
     StoreFault = "STORE_FAULT",
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_names_round_trip_and_unknown_ones_are_kept() {
+    fn reason_round_trips_known_and_unknown_names() {
         assert_eq!(Reason::from_wire("NOT_LEADER"), Reason::NotLeader);
         assert_eq!(Reason::from_wire(Reason::OutcomeUnknown.as_str()), Reason::OutcomeUnknown);
         assert_eq!(Reason::from_wire(""), Reason::Missing);

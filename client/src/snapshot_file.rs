@@ -1,7 +1,7 @@
 //! The manifest of a vault's snapshot file, stored next to it.
 //!
-//! Owns the manifest's format and the comparison with the file. A manifest is no proof: whoever can write the file can
-//! write the manifest, too. It detects files that were truncated, damaged or mixed up.
+//! The manifest records the file's length and SHA-256, to detect truncated, corrupt or mismatched files. It is not a
+//! proof: an attacker who can write the file can also write the manifest.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
@@ -22,8 +22,8 @@ const MANIFEST_BYTES_MAX: u64 = 64 * 1024;
 /// Bytes read at a time.
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// The content of a snapshot file. The file's lines are those of [`crate::item_lines`]: entities in key order without
-/// those that had expired at the time of the block, then relationships by resource.
+/// Describes a snapshot file. The file uses the format of [`crate::item_lines`]: entities in key order, excluding those
+/// that had expired at the block's time, then relationships by resource.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VaultSnapshotManifest {
     /// Version of the manifest's format.
@@ -54,17 +54,17 @@ pub struct VaultSnapshotManifest {
 
 /// Why a file does not match its manifest.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum VaultSnapshotFault {
     /// The file or its manifest cannot be read.
     #[error(transparent)]
     File(#[from] io::Error),
     /// The manifest is malformed, or in a format unknown to this build.
-    #[error("the manifest cannot be understood: {0}")]
+    #[error("failed to parse manifest: {0}")]
     Manifest(String),
-    #[error("the file has {found} bytes, its manifest says {reported}")]
+    #[error("file size mismatch: the file has {found} bytes, but its manifest specifies {reported}")]
     Length { found: u64, reported: u64 },
-    #[error("the file has another SHA-256 than its manifest says")]
+    #[error("the file's SHA-256 does not match its manifest")]
     Digest,
 }
 
@@ -110,7 +110,7 @@ impl VaultSnapshotManifest {
         let manifest = read.map_err(|error| VaultSnapshotFault::Manifest(error.to_string()))?;
         match manifest.form {
             FORM => Ok(Some(manifest)),
-            form => Err(VaultSnapshotFault::Manifest(format!("form {form}"))),
+            form => Err(VaultSnapshotFault::Manifest(format!("unsupported format version {form}"))),
         }
     }
 
@@ -147,13 +147,13 @@ impl Measure {
         self.bytes
     }
 
-    /// SHA-256 of them, in hexadecimal.
+    /// SHA-256 of the bytes so far, in hexadecimal.
     pub fn sha256(self) -> String {
         hex::encode(self.hasher.finalize())
     }
 }
 
-/// A writer that measures the data written through it.
+/// A writer that counts and hashes the bytes written through it.
 #[derive(Debug)]
 pub struct MeasuredWriter<W> {
     out: W,
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_what_its_manifest_says_or_is_refused() {
+    fn manifest_detects_truncation_and_corruption() {
         let folder = tempfile::tempdir().unwrap();
         let path = written(folder.path(), b"{\"key\":\"a\",\"value\":\"b\"}\n");
         let manifest = VaultSnapshotManifest::beside(&path).unwrap().unwrap();
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_of_another_form_is_not_understood() {
+    fn manifest_rejects_unknown_version_and_invalid_json() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("items.jsonl");
         assert_eq!(VaultSnapshotManifest::beside(&path).unwrap(), None);

@@ -1,6 +1,6 @@
 //! Files in a client's state directory, which several processes may share.
 //!
-//! Owns how they are read, locked and replaced. Must never leave a file with a part of its new content.
+//! Reads are bounded in size, and files are replaced atomically.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -21,8 +21,8 @@ pub(crate) fn lock_directory(file: &Path) -> Result<File, ClientError> {
     lock.map_err(|source| state_error(&path, source))
 }
 
-/// The content of a file that only its owner can read. If the file does not exist, it is created with a newly drawn
-/// text; if several processes do so at once, all get the same.
+/// Reads a secret from an owner-only file, or creates the file with a newly generated one. Concurrent processes all get
+/// the same secret.
 pub(crate) fn secret_text(path: &Path, draw: fn() -> String) -> Result<String, ClientError> {
     if let Some(directory) = path.parent() {
         files::create_directories(directory).map_err(|source| state_error(directory, source))?;
@@ -47,7 +47,7 @@ pub(crate) fn read_bounded(path: &Path) -> Result<Option<Vec<u8>>, ClientError> 
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        let what = format!("it has more than {FILE_BYTES_MAX} bytes");
+        let what = format!("file is larger than {FILE_BYTES_MAX} bytes");
         return Err(ClientError::StateDamaged { path: path.to_owned(), what });
     }
     Ok(Some(bytes))
@@ -58,7 +58,7 @@ pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), ClientEr
     files::write(path, bytes, IfExists::Replace).map_err(|source| state_error(path, source))
 }
 
-/// An error of the operating system about a file.
+/// Wraps an I/O error with its path.
 pub(crate) fn state_error(path: &Path, source: std::io::Error) -> ClientError {
     ClientError::State { path: path.to_owned(), source }
 }

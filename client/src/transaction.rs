@@ -1,6 +1,6 @@
-//! One transaction as clients see it: its request under an idempotency key of its own, and its acknowledgement.
+//! Encodes write requests, each with a unique idempotency key, and parses their acknowledgements.
 //!
-//! Must never report a failed condition as final while an earlier attempt may still commit.
+//! A failed condition is never reported as final while an earlier attempt may still commit.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -17,9 +17,9 @@ use crate::wire::wire_vault;
 /// A committed write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteAck {
-    /// The transaction.
+    /// Transaction ID.
     pub tx_id: TxId,
-    /// The block that holds it.
+    /// Height of the block that contains the transaction.
     pub height: u64,
     /// Its sequence number among this client's writes to the vault.
     pub sequence: u64,
@@ -68,7 +68,7 @@ pub(crate) fn batch_request(
     Ok(request.encode_to_vec().into())
 }
 
-/// The result of a write, given its answer and earlier attempts.
+/// The result of a write, given its response and its earlier attempts.
 pub(crate) fn answered<R>(
     answered: CallAnswer<R>,
     parse: fn(R) -> Result<WriteAck, ClientError>,
@@ -77,8 +77,8 @@ pub(crate) fn answered<R>(
     parse(answer).map_err(|error| finalize(error, earlier_may_happen))
 }
 
-/// The error for a rejected write if an earlier attempt of the call may still take effect: the cluster remembers
-/// committed transactions but not failed conditions, so it checks that attempt's conditions again when it arrives.
+/// Turns a failed condition into an unknown outcome if an earlier attempt may still take effect. The cluster
+/// deduplicates only committed transactions, so it evaluates that attempt's conditions again when it arrives.
 fn finalize(error: ClientError, earlier_may_happen: bool) -> ClientError {
     let is_final = match &error {
         ClientError::Rejected(rejection) => matches!(
@@ -93,7 +93,7 @@ fn finalize(error: ClientError, earlier_may_happen: bool) -> ClientError {
     ClientError::OutcomeUnknown(Box::new(error))
 }
 
-/// Parses the answer to a batch. Errors: as for [`write_ack`].
+/// Parses a batch write response. Fails like [`write_ack`].
 pub(crate) fn batch_ack(answer: v1::BatchWriteResponse) -> Result<WriteAck, ClientError> {
     match answer.result.ok_or(ClientError::Malformed("result"))? {
         v1::batch_write_response::Result::Success(success) => {
@@ -104,7 +104,7 @@ pub(crate) fn batch_ack(answer: v1::BatchWriteResponse) -> Result<WriteAck, Clie
     }
 }
 
-/// Parses the answer to a write. Errors: the write had no effect; a malformed answer.
+/// Parses a write response. Fails if the write was rejected or the response is malformed.
 pub fn write_ack(answer: v1::WriteResponse) -> Result<WriteAck, ClientError> {
     match answer.result.ok_or(ClientError::Malformed("result"))? {
         v1::write_response::Result::Success(success) => {

@@ -1,7 +1,8 @@
-//! Calls to a cluster: choose a node, send, learn from the answer, retry what may be retried until the deadline.
+//! RPC transport: node selection, leader hints, hedged reads, and retries with backoff until the deadline.
 //!
-//! Owns connections, learned leaders and the retry budget. Must never change a request between attempts: a write keeps
-//! its idempotency key. Must never interpret an answer beyond its errors.
+//! The transport holds the connections, the leader cache and the retry budget. A request is never modified between
+//! attempts, so a write keeps its idempotency key. Only errors and routing metadata are interpreted, not response
+//! bodies.
 
 pub(crate) mod attempt;
 pub(crate) mod connector;
@@ -30,18 +31,19 @@ use nodes::{Node, Nodes};
 use progress::{CallAnswer, CallKind, Charge, Progress};
 use retry::{Backoff, Budget, Pauses, RetryPolicy};
 
-/// Hints that one call follows without a backoff, so that two nodes that name each other do not make it spin.
+/// Maximum leader hints that one call follows without backoff, so that two nodes that point at each other cannot cause
+/// a busy loop.
 const HINTS_FOLLOWED_MAX: u32 = 3;
-/// A node that has never answered gets this much time before another one is asked as well.
+/// Delay before a read to a node that has never responded is hedged to another node.
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
 
 /// Connections to the nodes of a cluster. Clones share connections, learned leaders, and the retry budget.
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
     shared: Arc<TransportState>,
-    /// Longest time for a call, including retries.
+    /// Overall timeout of a call, including retries.
     deadline: Duration,
-    /// Longest time for an attempt.
+    /// Timeout of one attempt.
     attempt_max: Duration,
 }
 
@@ -75,7 +77,7 @@ impl Transport {
         Transport { deadline, ..self.clone() }
     }
 
-    /// The same transport for work that takes long: a single attempt may use the whole deadline.
+    /// The same transport for long-running calls: a single attempt may use the whole deadline.
     pub(crate) fn for_long_work(&self) -> Transport {
         Transport { attempt_max: self.deadline, ..self.clone() }
     }
@@ -100,12 +102,12 @@ impl Transport {
         &self.shared.retry
     }
 
-    /// Pauses for repeating something until the deadline, counted from now.
+    /// A backoff for retrying until the deadline, measured from now.
     pub(crate) fn pauses(&self) -> Pauses {
         Pauses::new(&self.shared.retry, self.deadline)
     }
 
-    /// Makes a call about a vault, or about none, as the table of methods says.
+    /// Makes a call, routed according to the method table and the optional vault.
     pub(crate) async fn call<Q: BoundedMessage, R: BoundedMessage>(
         &self,
         method: Method<Q, R>,
@@ -115,7 +117,7 @@ impl Transport {
         self.call_at(method, CallKind::of(method, vault).route, request).await
     }
 
-    /// Makes a call with a route of its own.
+    /// Makes a call with an explicit route.
     pub(crate) async fn call_at<Q: BoundedMessage, R: BoundedMessage>(
         &self,
         method: Method<Q, R>,
@@ -154,7 +156,7 @@ impl Transport {
         Ok(CallAnswer { answer: response.into_inner(), earlier_may_happen })
     }
 
-    /// Opens a stream of answers. Attempts are repeated until it is open; afterwards the caller handles failures.
+    /// Opens a response stream, with retries. Once it is open, the caller handles failures.
     pub(crate) async fn open_stream<Q: BoundedMessage, R: BoundedMessage>(
         &self,
         method: Method<Q, R>,
@@ -180,7 +182,7 @@ impl Transport {
         self.call_once(method, address, request, false).await
     }
 
-    /// Makes a call, once, that the node at `address` must answer from its own replica or refuse.
+    /// Makes a single attempt that the node at `address` must serve from its local replica, without forwarding.
     pub(crate) async fn call_replica<Q: BoundedMessage, R: BoundedMessage>(
         &self,
         method: Method<Q, R>,
@@ -198,7 +200,7 @@ impl Transport {
         stays_there: bool,
     ) -> Result<R, ClientError> {
         let node = self.nodes().get_or_add(address);
-        let node = node.ok_or_else(|| ClientError::Config(format!("{address:?} is no address")))?;
+        let node = node.ok_or_else(|| ClientError::Config(format!("invalid address {address:?}")))?;
         let limit = self.attempt_max.min(self.deadline);
         let attempt = node.call(method, request.encode_to_vec().into(), limit, stays_there);
         let outcome = tokio::time::timeout(limit, attempt).await.unwrap_or(Err(Failure::TimedOut));
@@ -206,7 +208,7 @@ impl Transport {
         Ok(response.into_inner())
     }
 
-    /// Repeats an attempt, which gets a node and its time limit, until it succeeds or the call ends.
+    /// Runs `attempt` with a node and a timeout, retrying until it succeeds or the call fails.
     pub(crate) async fn attempts<T, F>(
         &self,
         progress: &mut Progress,
@@ -231,8 +233,8 @@ impl Transport {
         }
     }
 
-    /// One attempt at a node. If the node has never answered and does not respond now either, a read is also sent to
-    /// another one: a hung process, or a firewall that answers for a dead one, accepts connections like a live node.
+    /// Makes one attempt. A read is hedged to a second node if the first has never responded and is slow now: a hung
+    /// process, or a firewall in front of a dead one, accepts connections just like a live node.
     async fn hedged<T, F>(
         &self,
         kind: CallKind,
@@ -305,7 +307,7 @@ impl Transport {
         }
     }
 
-    /// Learns from a failure and waits until the next attempt, or ends the call.
+    /// Updates routing state after a failure, then backs off until the next attempt or fails the call.
     pub(crate) async fn after_failure(
         &self,
         progress: &mut Progress,
@@ -343,7 +345,7 @@ impl Transport {
             let outcome_unknown = progress.may_have_happened;
             return Err(ClientError::RetryBudgetSpent { last: Box::new(error), outcome_unknown });
         }
-        // A node's reason says more than a later attempt without time left or without a connection.
+        // A server's reason is more informative than a later timeout or connection error.
         if says_why || progress.last.is_none() {
             progress.last = Some(Box::new(error));
         }

@@ -1,7 +1,8 @@
-//! Verified answers: fetched, checked, and their checkpoint stored before they are returned.
+//! Fetches and verifies responses, and stores their checkpoints before returning them.
 //!
-//! Owns the trust bundle, the remembered checkpoints and the voters learned from `_system`, which are trusted until the
-//! signatures under which they were learned are too old. Must never return an answer whose proof did not hold.
+//! The verifier holds the trust bundle, the stored checkpoints, and a cache of each vault's voters as proved by
+//! `_system`. A cache entry expires with the signatures that proved it. A response that fails verification is never
+//! returned.
 
 mod checkpoint_store;
 pub(crate) mod question;
@@ -28,21 +29,21 @@ use checkpoint_store::{CheckpointStore, LogMemory, StoreOutcome};
 use question::{ProofQuestion, ProvedAnswer, ReadQuestion};
 use trust::TrustStore;
 
-/// How often a request is repeated because another reader of the same log stored a checkpoint first.
+/// Maximum attempts when other readers of the same log keep storing a checkpoint first.
 const RACES_MAX: u32 = 8;
-/// Vaults whose voters are remembered; above this the memory is cleared.
+/// Maximum vaults whose voters are cached. The cache is cleared when it is full.
 const VAULTS_MAX: usize = 16_384;
 
-/// What a client trusts and remembers.
+/// The client's verification state.
 #[derive(Debug)]
 pub(crate) struct Verifier {
     checkpoints: CheckpointStore,
     trust: TrustStore,
-    /// The voters learned so far.
+    /// Cached voters by vault.
     voters: Mutex<HashMap<VaultRef, Arc<VaultTrust>>>,
 }
 
-/// A verified answer whose checkpoint is stored.
+/// A verified response whose checkpoint has been stored.
 #[derive(Debug)]
 pub(crate) struct CheckedAnswer<Q: ProofQuestion> {
     pub(crate) proof: Q::Proof,
@@ -51,7 +52,7 @@ pub(crate) struct CheckedAnswer<Q: ProofQuestion> {
     pub(crate) check_time: Duration,
 }
 
-/// Whose signatures count for a vault's log, with the proof.
+/// The trusted signers of a vault's log, with their proof.
 #[derive(Debug)]
 pub(crate) struct VaultTrust {
     origin: Origin,
@@ -72,7 +73,7 @@ impl Verifier {
         })
     }
 
-    /// The current trust bundle. Errors: none is configured, or the cluster shows a different one.
+    /// The current trust bundle. Fails if none is configured or the cluster's bundle conflicts with the pinned one.
     pub(crate) async fn bundle(
         &self,
         transport: &Transport,
@@ -80,7 +81,7 @@ impl Verifier {
         self.trust.current(transport).await
     }
 
-    /// The newest checkpoint of a vault's log that is remembered.
+    /// The newest stored checkpoint of a vault's log.
     pub(crate) async fn known_checkpoint(
         &self,
         transport: &Transport,
@@ -90,8 +91,8 @@ impl Verifier {
         self.checkpoints.log(&bundle.domain, vault).known()
     }
 
-    /// Sends a request and verifies the answer. Stores the answer's checkpoint, on disk if there is a state directory,
-    /// before this returns. Also returns whose signatures counted.
+    /// Sends a request, verifies the response, and stores its checkpoint (on disk if there is a state directory). Also
+    /// returns the trusted signers that were used.
     pub(crate) async fn prove<Q: ProofQuestion>(
         &self,
         transport: &Transport,
@@ -136,7 +137,7 @@ impl Verifier {
         Ok(vaults.get(&vault).filter(|trust| trust.valid_until >= now).cloned())
     }
 
-    /// Reads from `_system`, with proofs, whose signatures count for the vault's log.
+    /// Fetches the trusted signers of the vault's log from `_system`, with proofs.
     async fn learn_trust(
         &self,
         transport: &Transport,
@@ -187,7 +188,7 @@ impl Verifier {
         }
     }
 
-    /// Repeats request and verification while other readers are faster, and stores the checkpoint.
+    /// Fetches and verifies a response and stores its checkpoint, retrying if another reader stores one first.
     async fn checked<Q: ProofQuestion>(
         &self,
         transport: &Transport,
@@ -198,7 +199,7 @@ impl Verifier {
         let vault = trust.origin.vault;
         let log = self.checkpoints.log(&bundle.domain, vault);
         for race in 0..RACES_MAX {
-            // A reader that lost a race continues exclusively, so that no reader loses forever.
+            // A reader that lost a race retries under the exclusive lock, so that it cannot starve.
             let (_shared, _alone) = match race {
                 0 => (Some(log.gate.read().await), None),
                 _ => (None, Some(log.gate.write().await)),
@@ -208,7 +209,8 @@ impl Verifier {
             if known.as_ref().is_some_and(|known| known.origin.log_epoch > trust.origin.log_epoch) {
                 return Err(self.refused(vault, lost().expect("the epochs differ")));
             }
-            // After a recovery, the log goes on under a later epoch. It must still have all that this client has seen.
+            // After a recovery, the log continues under a later epoch. It must still contain every block that this
+            // client has seen.
             let origin = || trust.origin.clone();
             let seen = known.clone().map(|known| VerifiedCheckpoint { origin: origin(), ..known });
             let fetched = question.fetch(transport, vault, seen.as_ref()).await;
@@ -235,7 +237,7 @@ impl Verifier {
         Err(ClientError::CheckpointContended(vault))
     }
 
-    /// The error of an answer that failed verification. Both signed checkpoints of a fork are saved.
+    /// Converts a verification failure into a client error. For a fork, saves both signed checkpoints as evidence.
     pub(crate) fn refused(&self, vault: VaultRef, error: VerifyError) -> ClientError {
         let VerifyError::Fork(fork) = error else {
             return VerificationError::Refused(error).into();
@@ -249,7 +251,8 @@ impl Verifier {
     }
 }
 
-/// The error of a client that has seen more of a log than a recovery has left. `None` if there was no recovery since.
+/// The error to report if a recovery lost blocks that this client has seen. `None` if there was no recovery since
+/// `known`.
 fn lost_history(known: &VerifiedCheckpoint, origin: &Origin) -> Option<VerifyError> {
     let (expected, offered) = (known.origin.log_epoch, origin.log_epoch);
     (known.origin != *origin).then_some(VerifyError::LogEpoch { expected, offered })
@@ -275,7 +278,7 @@ async fn is_stored(
     Ok(stored == StoreOutcome::Yes || log.is_ancestor(size, &root))
 }
 
-/// True for errors that other voters or a new log epoch would explain.
+/// True for errors that a membership change or a new log epoch could explain.
 fn is_about_voters(error: &ClientError) -> bool {
     let ClientError::Verification(error) = error else { return false };
     matches!(
@@ -286,6 +289,6 @@ fn is_about_voters(error: &ClientError) -> bool {
 
 fn unix_seconds() -> Result<u64, ClientError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now = now.map_err(|_| ClientError::Config("the clock stands before 1970".to_owned()))?;
+    let now = now.map_err(|_| ClientError::Config("the system clock is set before 1970".to_owned()))?;
     Ok(now.as_secs())
 }

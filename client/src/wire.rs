@@ -1,4 +1,4 @@
-//! Fields that many messages have, between their wire form and domain types.
+//! Conversions of common protobuf fields to and from domain types.
 
 use ledger_proto::convert::{Consistency, ids};
 use ledger_proto::v1;
@@ -23,7 +23,7 @@ pub(crate) fn wire_consistency(consistency: Consistency) -> i32 {
     v1::ReadConsistency::from(consistency).into()
 }
 
-/// A digest in an answer. Errors: it is missing or malformed.
+/// Parses a digest in a response. Fails if it is missing or malformed.
 pub(crate) fn digest(field: &'static str, wire: Option<&v1::Hash>) -> Result<Digest, ClientError> {
     ids::digest(field, wire).map_err(|_| ClientError::Malformed(field))
 }

@@ -1,4 +1,4 @@
-//! Audits of honest clusters, of clusters with one kind of lie each, and of unreachable ones.
+//! Audits of honest, Byzantine and unreachable clusters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +54,7 @@ impl Scene {
         audit
     }
 
-    /// From now on a node returns blocks with this change.
+    /// Makes a node apply `change` to every block that it returns from now on.
     fn lie(&self, node: usize, change: impl Fn(&mut v1::Block) + Send + Sync + 'static) {
         let cluster = self.cluster.clone();
         self.nodes[node].block_ranges.answer(move |_, request| {
@@ -85,14 +85,14 @@ fn change_value(block: &mut v1::Block) {
         ..
     } = &mut transaction.operations[0]
     else {
-        panic!("a set");
+        panic!("expected SetEntity");
     };
     value.push(b'!');
     *block = wire_block(&header, "", vec![transaction.encode()]).unwrap();
 }
 
 #[tokio::test]
-async fn an_honest_cluster_is_verified() {
+async fn audit_verifies_honest_cluster() {
     let scene = Scene::new().await;
     let mut audit = scene.audit().await;
     assert_eq!((findings(&audit), audit.obstacles()), (vec![], &[][..]));
@@ -112,7 +112,7 @@ async fn an_honest_cluster_is_verified() {
 }
 
 #[tokio::test]
-async fn the_node_with_a_changed_body_is_named_wherever_it_stands() {
+async fn audit_identifies_node_with_modified_block_body() {
     for liar in 0..3 {
         let scene = Scene::new().await;
         scene.lie(liar, |block| {
@@ -131,7 +131,7 @@ async fn the_node_with_a_changed_body_is_named_wherever_it_stands() {
 }
 
 #[tokio::test]
-async fn the_node_with_a_forked_header_is_named() {
+async fn audit_identifies_node_with_forked_header() {
     let scene = Scene::new().await;
     scene.lie(0, |block| {
         let wire = block.header.as_ref().unwrap();
@@ -151,7 +151,7 @@ async fn the_node_with_a_forked_header_is_named() {
 }
 
 #[tokio::test]
-async fn readable_fields_that_lie_are_found() {
+async fn audit_detects_decoded_field_mismatch() {
     let scene = Scene::new().await;
     scene.lie(1, |block| block.header.as_mut().unwrap().term += 1);
     let audit = scene.audit().await;
@@ -161,7 +161,7 @@ async fn readable_fields_that_lie_are_found() {
 }
 
 #[tokio::test]
-async fn a_wrong_outcome_that_all_signed_is_found() {
+async fn audit_detects_wrong_outcome_signed_by_all() {
     let scene = Scene::new().await;
     {
         let mut log = scene.cluster.vault.lock();
@@ -178,7 +178,7 @@ async fn a_wrong_outcome_that_all_signed_is_found() {
 }
 
 #[tokio::test]
-async fn values_that_a_replica_does_not_hold_as_they_were_written_are_found() {
+async fn audit_detects_modified_missing_and_extra_values() {
     let scene = Scene::new().await;
     let cluster = scene.cluster.clone();
     scene.nodes[1].entities.answer(move |_, _| {
@@ -210,7 +210,7 @@ async fn values_that_a_replica_does_not_hold_as_they_were_written_are_found() {
 }
 
 #[tokio::test]
-async fn a_tip_that_is_none_is_found() {
+async fn audit_detects_wrong_tip() {
     let scene = Scene::new().await;
     let cluster = scene.cluster.clone();
     scene.nodes[2].tips.answer(move |_, _| {
@@ -223,7 +223,7 @@ async fn a_tip_that_is_none_is_found() {
 }
 
 #[tokio::test]
-async fn a_log_that_forked_since_the_last_audit_is_found() {
+async fn audit_detects_fork_since_last_run() {
     let scene = Scene::new().await;
     assert_eq!(scene.audit().await.outcome(), AuditOutcome::Verified);
     let mut other = Log::new(VAULT);
@@ -238,7 +238,7 @@ async fn a_log_that_forked_since_the_last_audit_is_found() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_silent_or_behind_is_no_liar() {
+async fn audit_is_incomplete_with_unresponsive_or_lagging_node() {
     let scene = Scene::new().await;
     scene.nodes[0].tips.answer(|_, _| Err(Status::unavailable("down")));
     let audit = scene.audit().await;
@@ -255,11 +255,11 @@ async fn a_node_that_is_silent_or_behind_is_no_liar() {
     scene.cluster.vault.lock().commit(&[(StateKey::entity("config"), b"new".to_vec())]);
     let audit = scene.audit().await;
     assert_eq!((findings(&audit), audit.outcome()), (vec![], AuditOutcome::Incomplete));
-    assert_eq!(audit.replicas()[0].blocks_compared, 4, "as far as it goes");
+    assert_eq!(audit.replicas()[0].blocks_compared, 4, "compared up to its tip");
 }
 
 #[tokio::test]
-async fn a_cluster_that_is_silent_is_unavailable() {
+async fn audit_is_unavailable_with_unresponsive_cluster() {
     let scene = Scene::new().await;
     for node in &scene.nodes {
         node.verified.answer(|_, _| Err(Status::unavailable("down")));
@@ -275,7 +275,7 @@ async fn a_cluster_that_is_silent_is_unavailable() {
 }
 
 #[tokio::test]
-async fn new_blocks_are_followed_and_compared_with_their_announcements() {
+async fn audit_follows_new_blocks_and_checks_announcements() {
     let scene = Scene::new().await;
     let mut audit = scene.audit().await;
     scene.cluster.vault.lock().commit(&[(StateKey::entity("config"), b"new".to_vec())]);

@@ -1,7 +1,7 @@
-//! Checks proof files with the WebAssembly module that nodes give to browsers: it must accept and refuse what this
-//! library does. The module is a stored file, so this finds one that is older than the rules.
+//! Differential test of the WebAssembly verifier that nodes serve to browsers: it must accept and reject the same proof
+//! files as this library. The module is checked in, so this test detects when it is out of date.
 //!
-//! Owns the processes that it runs. Without Node.js the test prints the reason and is skipped.
+//! Skipped, with a message, if Node.js is not installed.
 
 use std::path::Path;
 use std::process::Command;
@@ -17,7 +17,7 @@ use serde_json::Value;
 /// Distance between the changed bytes; not a divisor of any field's length.
 const STRIDE: usize = 151;
 
-/// What both report of a proof that holds.
+/// The fields that both verifiers report for a valid proof.
 const FIELDS: [&str; 5] = ["query", "vault", "time", "block", "signers"];
 
 fn expected(bytes: &[u8]) -> Option<[String; 5]> {
@@ -34,7 +34,7 @@ fn reported(report: &Value) -> Option<[String; 5]> {
 }
 
 #[tokio::test]
-async fn browsers_check_proof_files_as_this_library_does() {
+async fn browser_verifier_matches_library() {
     if let Err(error) = Command::new("node").arg("--version").output() {
         return ledger_test_support::skip(
             "browser verifier",

@@ -16,7 +16,7 @@ fn durable(durable_chunk: u64) -> Option<v1::ImportBulkResponse> {
     Some(v1::ImportBulkResponse { durable_chunk, block_height: durable_chunk })
 }
 
-/// The messages of an import that a node received: beginnings as 0, chunks by number and subject.
+/// The import messages that a node received: 0 for a begin message, otherwise chunk number and subject.
 fn seen(node: &crate::support::Node) -> Vec<(u64, String)> {
     let message = |request: &v1::ImportBulkRequest| match request.message.as_ref().unwrap() {
         Message::Begin(begin) => (0, begin.client_id.as_ref().unwrap().id.clone()),
@@ -26,7 +26,7 @@ fn seen(node: &crate::support::Node) -> Vec<(u64, String)> {
 }
 
 #[tokio::test]
-async fn a_broken_import_goes_on_where_the_cluster_stopped() {
+async fn import_resumes_after_last_durable_chunk() {
     let (node, address) = start().await;
     node.imports.answer(|number, request| match (number, request.message.as_ref().unwrap()) {
         (0, Message::Begin(_)) => Ok(durable(0)),
@@ -51,7 +51,7 @@ async fn a_broken_import_goes_on_where_the_cluster_stopped() {
 }
 
 #[tokio::test]
-async fn an_import_counts_on_from_what_is_durable() {
+async fn import_continues_numbering_after_durable_chunk() {
     let (node, address) = start().await;
     node.imports.answer(|_, request| match request.message.as_ref().unwrap() {
         Message::Begin(_) => Ok(durable(7)),
@@ -66,7 +66,7 @@ async fn an_import_counts_on_from_what_is_durable() {
 }
 
 #[tokio::test]
-async fn a_chunk_that_is_refused_ends_the_import() {
+async fn import_fails_on_rejected_chunk() {
     let (node, address) = start().await;
     node.imports.answer(|_, request| match request.message.as_ref().unwrap() {
         Message::Begin(_) => Ok(durable(0)),
@@ -81,7 +81,7 @@ async fn a_chunk_that_is_refused_ends_the_import() {
 }
 
 #[tokio::test]
-async fn an_import_follows_its_leader() {
+async fn import_follows_leader_hint() {
     let (follower, follower_address) = start().await;
     let (leader, leader_address) = start().await;
     follower.imports.answer(move |_, _| {
@@ -107,7 +107,7 @@ fn exported(height: u64, subject: &str, cursor: &str) -> Result<v1::ExportBulkRe
 }
 
 #[tokio::test]
-async fn a_broken_export_goes_on_behind_its_last_chunk() {
+async fn export_resumes_after_last_chunk() {
     let (node, address) = start().await;
     node.exports.answer(|number, request| match number {
         0 => Ok(vec![exported(5, "a", "after a"), Err(Status::unavailable("gone"))]),
@@ -134,7 +134,7 @@ async fn a_broken_export_goes_on_behind_its_last_chunk() {
 }
 
 #[tokio::test]
-async fn an_export_shows_one_height_or_fails() {
+async fn export_fails_if_height_changes_or_is_pruned() {
     let (node, address) = start().await;
     node.exports.answer(|_, _| Ok(vec![exported(5, "a", "after a"), exported(6, "b", "")]));
     let client = connect(&[&address]).await;

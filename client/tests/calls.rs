@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tonic::Code;
 
 #[tokio::test]
-async fn a_hint_leads_to_the_leader_and_is_remembered() {
+async fn leader_hint_is_followed_and_cached() {
     let (follower, follower_address) = start().await;
     let (leader, leader_address) = start().await;
     let hint = leader_address.clone();
@@ -33,7 +33,7 @@ async fn a_hint_leads_to_the_leader_and_is_remembered() {
 }
 
 #[tokio::test]
-async fn an_answer_that_was_forwarded_teaches_the_leader() {
+async fn leader_is_learned_from_forwarded_response() {
     let (follower, follower_address) = start().await;
     let (leader, leader_address) = start().await;
     follower.writes.answer(|_, _| Ok(written(1)));
@@ -46,7 +46,7 @@ async fn an_answer_that_was_forwarded_teaches_the_leader() {
 }
 
 #[tokio::test]
-async fn two_nodes_that_name_each_other_do_not_make_the_client_spin() {
+async fn leader_hint_cycle_backs_off() {
     let (first, first_address) = start().await;
     let (second, second_address) = start().await;
     for (node, other) in [(&first, &second_address), (&second, &first_address)] {
@@ -65,7 +65,7 @@ async fn two_nodes_that_name_each_other_do_not_make_the_client_spin() {
 }
 
 #[tokio::test]
-async fn a_retry_carries_the_same_key_and_the_next_write_another() {
+async fn retry_reuses_idempotency_key() {
     let (node, address) = start().await;
     node.writes.answer(|number, _| match number {
         0 => Err(refusal(Code::Unknown, "OUTCOME_UNKNOWN", &[], None)),
@@ -83,9 +83,9 @@ async fn a_retry_carries_the_same_key_and_the_next_write_another() {
     assert_ne!(seen[0].idempotency_key, seen[3].idempotency_key);
 }
 
-/// A hung process, or a firewall that answers for a dead one: it accepts connections and never responds.
+/// A hung process, or a firewall in front of a dead one, accepts connections and never responds.
 #[tokio::test]
-async fn an_address_that_says_nothing_costs_a_moment_and_not_again_and_again() {
+async fn unresponsive_node_is_hedged_and_then_avoided() {
     // The operating system accepts connections for it.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_address = silent.local_addr().unwrap().to_string();
@@ -108,7 +108,7 @@ async fn an_address_that_says_nothing_costs_a_moment_and_not_again_and_again() {
 /// The cluster does not remember a failed condition. An earlier attempt that is still in flight may find the condition
 /// true and commit: the client must not report that nothing happened.
 #[tokio::test]
-async fn a_failed_condition_is_no_outcome_on_an_attempt_without_an_answer() {
+async fn failed_condition_after_unacknowledged_attempt_is_unknown_outcome() {
     use v1::WriteErrorCode as Rejected;
     for (code, first_reason, is_known) in [
         (Rejected::KeyExists, "OUTCOME_UNKNOWN", false),
@@ -132,7 +132,7 @@ async fn a_failed_condition_is_no_outcome_on_an_attempt_without_an_answer() {
 }
 
 #[tokio::test]
-async fn making_a_namespace_is_not_repeated_once_it_may_have_happened() {
+async fn create_namespace_is_not_retried_after_unknown_outcome() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await;
     node.namespaces.answer(|_, _| Err(refusal(Code::Unknown, "OUTCOME_UNKNOWN", &[], None)));
@@ -151,7 +151,7 @@ async fn making_a_namespace_is_not_repeated_once_it_may_have_happened() {
 }
 
 #[tokio::test]
-async fn a_namespace_can_be_asked_for_until_it_is_there() {
+async fn ensure_namespace_retries_until_namespace_exists() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await;
     // The outcome of the first attempt is unknown; it takes effect after a lookup has not found the namespace.
@@ -177,7 +177,7 @@ async fn a_namespace_can_be_asked_for_until_it_is_there() {
     let error = client.ensure_namespace("n").await.unwrap_err();
     assert!(matches!(error, ClientError::Server(_)), "{error}");
     assert_eq!((node.namespaces.count(), node.namespaces_by_name.count()), (3, 2));
-    // The retries end at some point.
+    // Retries stop at the deadline.
     node.namespaces.answer(|_, _| Err(refusal(Code::Unknown, "OUTCOME_UNKNOWN", &[], None)));
     node.namespaces_by_name
         .answer(|_, _| Err(refusal(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None)));
@@ -186,7 +186,7 @@ async fn a_namespace_can_be_asked_for_until_it_is_there() {
 }
 
 #[tokio::test]
-async fn a_new_vault_is_reported_with_its_first_block_even_if_the_node_did_not_wait_for_it() {
+async fn create_vault_waits_for_genesis_block() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await;
     let position = EntryPosition { shard: 1, term: 5, index: 6, timestamp_ns: 7 };
@@ -213,7 +213,7 @@ async fn a_new_vault_is_reported_with_its_first_block_even_if_the_node_did_not_w
 }
 
 #[tokio::test]
-async fn a_range_of_blocks_is_the_one_that_was_asked_for() {
+async fn block_range_must_match_request() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await;
     let reported = |height: u64| {
@@ -241,7 +241,7 @@ async fn a_range_of_blocks_is_the_one_that_was_asked_for() {
 }
 
 #[tokio::test]
-async fn an_overloaded_node_is_left_alone_as_long_as_it_asks() {
+async fn retry_honors_server_retry_delay() {
     let (node, address) = start().await;
     node.writes.answer(|number, _| match number {
         0 => Err(refusal(Code::ResourceExhausted, "OVERLOADED", &[], Some(120))),
@@ -255,7 +255,7 @@ async fn an_overloaded_node_is_left_alone_as_long_as_it_asks() {
 }
 
 #[tokio::test]
-async fn what_repeating_cannot_repair_is_not_repeated() {
+async fn retry_skips_non_retryable_errors() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await;
     node.writes.answer(|_, _| Err(refusal(Code::NotFound, "VAULT_NOT_FOUND", &[], None)));
@@ -275,7 +275,7 @@ async fn what_repeating_cannot_repair_is_not_repeated() {
 }
 
 #[tokio::test]
-async fn a_failed_condition_is_a_rejection_with_the_current_state() {
+async fn failed_condition_returns_current_state() {
     let (node, address) = start().await;
     node.writes.answer(|_, _| {
         let error = v1::WriteError {
@@ -295,7 +295,7 @@ async fn a_failed_condition_is_a_rejection_with_the_current_state() {
 }
 
 #[tokio::test]
-async fn the_deadline_holds_and_reports_whether_the_write_may_have_happened() {
+async fn deadline_error_reports_whether_outcome_is_unknown() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await.with_deadline(Duration::from_millis(300));
     node.writes.answer(|_, _| Err(refusal(Code::Unavailable, "NO_LEADER", &[], Some(1))));
@@ -310,7 +310,7 @@ async fn the_deadline_holds_and_reports_whether_the_write_may_have_happened() {
 }
 
 #[tokio::test]
-async fn a_deadline_that_passes_reports_what_was_in_the_way_before() {
+async fn deadline_error_preserves_server_reason() {
     let (node, address) = start().await;
     let client = connect(&[&address]).await.with_deadline(Duration::from_millis(200));
     node.writes.answer(|attempt, _| match attempt {
@@ -333,7 +333,7 @@ async fn a_deadline_that_passes_reports_what_was_in_the_way_before() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_down_is_passed_over() {
+async fn unreachable_node_is_skipped() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let down = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -354,7 +354,7 @@ async fn a_node_that_is_down_is_passed_over() {
 }
 
 #[tokio::test]
-async fn the_budget_bounds_repetitions_of_all_calls_together() {
+async fn retry_budget_is_shared_across_calls() {
     let (node, address) = start().await;
     let mut settings = config(&[&address]);
     settings.retry.budget = 3;
@@ -369,7 +369,7 @@ async fn the_budget_bounds_repetitions_of_all_calls_together() {
 }
 
 #[tokio::test]
-async fn status_teaches_the_other_nodes() {
+async fn status_discovers_other_nodes() {
     let (node, address) = start().await;
     let (_other, other_address) = start().await;
     *node.nodes_reported.lock() = vec![address.clone(), other_address.clone()];
@@ -378,7 +378,7 @@ async fn status_teaches_the_other_nodes() {
 }
 
 #[tokio::test]
-async fn a_list_goes_on_where_its_page_ended() {
+async fn list_follows_page_tokens() {
     let (node, address) = start().await;
     node.entities.answer(|_, request| {
         let (key, next) = match request.page_token.as_str() {
@@ -405,7 +405,7 @@ async fn a_list_goes_on_where_its_page_ended() {
 }
 
 #[tokio::test]
-async fn a_survey_leaves_out_nodes_that_only_one_node_names() {
+async fn survey_omits_nodes_advertised_by_one_node() {
     let (first, one) = start().await;
     let (second, two) = start().await;
     let (liar, three) = start().await;

@@ -1,6 +1,6 @@
-//! The client library against servers that a test plays. One program, since each would compile the same code anew.
+//! Integration tests of the client against mock servers. They form one binary so that the shared code is compiled once.
 
-#![expect(clippy::unwrap_used, reason = "a failed test stops and says why")]
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod auditing;
 mod browser;

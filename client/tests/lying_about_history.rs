@@ -1,5 +1,5 @@
-//! Servers that lie about receipts, checkpoints, lists and earlier heights. The client refuses every lie, reports what
-//! is wrong, stores nothing of it, and accepts the truth afterwards.
+//! Byzantine servers that forge receipts, checkpoints, lists and historical reads. The client must reject each forgery
+//! with a specific error, store nothing from it, and accept an honest response afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl Scene {
         self.reader.receipt(VAULT, height, TransactionChoice::Index(index)).await
     }
 
-    /// From now on receipts are honest ones with this change.
+    /// Makes the server apply `change` to every receipt from now on.
     fn lie_in_receipts(&self, change: impl Fn(&mut Receipt) + Send + Sync + 'static) {
         let cluster = self.cluster.clone();
         self.node.receipts.answer(move |_, request| {
@@ -85,8 +85,7 @@ impl Scene {
         });
     }
 
-    /// From now on the `n`-th pages of lists are honest ones with this change; a first page is like a later one
-    /// preceded by a block.
+    /// Makes the server apply `change` to its `n`-th list response from now, counting from 0.
     fn lie_in_page(&self, n: usize, change: impl Fn(&mut ListPage) + Send + Sync + 'static) {
         let cluster = self.cluster.clone();
         let asked_before = self.node.lists.count();
@@ -131,7 +130,7 @@ fn names(items: &[VerifiedItem]) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_receipt_is_of_the_transaction_asked_for_or_refused() {
+async fn receipt_must_match_requested_transaction() {
     let scene = Scene::new().await;
     let wanted = scene.cluster.vault.lock().transaction(2, 1);
     let by_id = TransactionChoice::Id(wanted.tx_id);
@@ -152,30 +151,30 @@ async fn a_receipt_is_of_the_transaction_asked_for_or_refused() {
     let foreign = neighbour.receipt(2, 1, None);
     let lies: Vec<(&str, Lie)> = vec![
         // One byte of the transaction, after its ID: the operation, or the client.
-        ("the transaction is not in the block", Box::new(|receipt| receipt.transaction[20] ^= 1)),
-        ("about another transaction", Box::new(move |receipt| *receipt = other.clone())),
+        ("invalid inclusion proof for the transaction", Box::new(|receipt| receipt.transaction[20] ^= 1)),
+        ("for a different transaction", Box::new(move |receipt| *receipt = other.clone())),
         (
-            "the header is of block 3, not 2",
+            "block header has height 3, expected 2",
             Box::new(move |receipt| {
                 *receipt = of_another_block.clone();
             }),
         ),
         (
-            "the header is of block 3, not 2",
+            "block header has height 3, expected 2",
             Box::new(move |receipt| {
                 receipt.block = other_block.clone();
             }),
         ),
-        ("is not in the block", Box::new(|receipt| receipt.index = 2)),
-        ("is not in the block", Box::new(|receipt| receipt.index = 5)),
-        ("is not in the block", Box::new(move |receipt| receipt.path.clone_from(&path))),
-        ("is not in the block", Box::new(|receipt| receipt.path.push(Digest::ZERO))),
-        ("the header is not in the log", Box::new(|receipt| receipt.block.header.tx_count = 4)),
+        ("proof for the transaction", Box::new(|receipt| receipt.index = 2)),
+        ("proof for the transaction", Box::new(|receipt| receipt.index = 5)),
+        ("proof for the transaction", Box::new(move |receipt| receipt.path.clone_from(&path))),
+        ("proof for the transaction", Box::new(|receipt| receipt.path.push(Digest::ZERO))),
+        ("proof for the block header", Box::new(|receipt| receipt.block.header.tx_count = 4)),
         (
-            "the header is not in the log",
+            "proof for the block header",
             Box::new(|receipt| receipt.block.header.tx_root.0[3] ^= 1),
         ),
-        ("the note is about", Box::new(move |receipt| *receipt = foreign.clone())),
+        ("checkpoint belongs to log", Box::new(move |receipt| *receipt = foreign.clone())),
     ];
     for (words, lie) in lies {
         scene.lie_in_receipts(lie);
@@ -184,13 +183,13 @@ async fn a_receipt_is_of_the_transaction_asked_for_or_refused() {
     }
     // A server cannot substitute another transaction, whether requested by index or by ID.
     scene.lie_in_receipts(|receipt| receipt.index = 0);
-    scene.assert_refused(&before, scene.receipt(2, 1).await, "is not in the block");
+    scene.assert_refused(&before, scene.receipt(2, 1).await, "proof for the transaction");
     scene.cluster.serve(&scene.node);
     assert_eq!(scene.receipt(2, 1).await.unwrap().proved.transaction, wanted);
 }
 
 #[tokio::test]
-async fn a_receipt_under_a_forked_log_is_refused_with_both_notes() {
+async fn receipt_from_forked_log_is_rejected() {
     let scene = Scene::new().await;
     scene.receipt(1, 0).await.unwrap();
     let before = scene.remembered();
@@ -199,7 +198,7 @@ async fn a_receipt_under_a_forked_log_is_refused_with_both_notes() {
         forked.commit(&[entity("config", b"{}")]);
     }
     let honest = std::mem::replace(&mut *scene.cluster.vault.lock(), forked);
-    scene.assert_refused(&before, scene.receipt(1, 0).await, "FORK of the log of vault 7/9");
+    scene.assert_refused(&before, scene.receipt(1, 0).await, "FORK detected in the log of vault 7/9");
     scene.assert_refused(&before, scene.reader.extend_checkpoint(VAULT).await, "FORK");
     let list = scene.list(everything()).await;
     scene.assert_refused(&before, list, "FORK");
@@ -208,7 +207,7 @@ async fn a_receipt_under_a_forked_log_is_refused_with_both_notes() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_is_remembered_only_if_it_extends_the_one_before() {
+async fn checkpoint_is_stored_only_if_consistent() {
     let scene = Scene::new().await;
     let first = scene.reader.extend_checkpoint(VAULT).await.unwrap();
     assert_eq!((first.checkpoint.size, first.extended_from, first.signers), (4, None, 1));
@@ -238,18 +237,18 @@ async fn a_checkpoint_is_remembered_only_if_it_extends_the_one_before() {
     scene.cluster.serve(&scene.node);
     let second = extend().await.unwrap();
     assert_eq!((second.checkpoint.size, second.extended_from), (5, Some(4)));
-    // The old checkpoint again: no contradiction, but not the newest one either.
+    // Replaying the old checkpoint is not a fork, but it is stale.
     let before = scene.remembered();
     let note = first.checkpoint.note.clone();
     scene.node.growths.answer(move |_, _| {
         let note = Some(note.clone());
         Ok(v1::GetConsistencyProofResponse { from_size: 4, to_size: 4, path: Vec::new(), note })
     });
-    scene.assert_refused(&before, extend().await, "the note has 4 blocks, 5 are known");
+    scene.assert_refused(&before, extend().await, "it has 4 blocks, but 5 are already known");
 }
 
 #[tokio::test]
-async fn two_checkpoints_in_hand_are_of_one_history_or_convict() {
+async fn compare_checkpoints_detects_fork() {
     let scene = Scene::new().await;
     let small = scene.reader.extend_checkpoint(VAULT).await.unwrap().checkpoint;
     scene.cluster.vault.lock().commit(&[entity("a", b"4")]);
@@ -271,11 +270,11 @@ async fn two_checkpoints_in_hand_are_of_one_history_or_convict() {
     let mut elsewhere = small.clone();
     elsewhere.origin.log_epoch = 1;
     let refused = scene.reader.compare_checkpoints(&elsewhere, &large).await.unwrap_err();
-    assert!(refused.to_string().contains("the known checkpoint is of"), "{refused}");
+    assert!(refused.to_string().contains("known checkpoint belongs to log"), "{refused}");
 }
 
 #[tokio::test]
-async fn an_earlier_height_is_answered_from_its_own_state_or_refused() {
+async fn historical_read_must_match_requested_height() {
     let scene = Scene::new().await;
     let keys = [StateKey::entity("b"), StateKey::entity("absent")];
     let read = |height| scene.reader.verified_get(VAULT, &keys, VerifiedOptions::at_height(height));
@@ -303,11 +302,11 @@ async fn an_earlier_height_is_answered_from_its_own_state_or_refused() {
     let of_newest = scene.cluster.vault.lock().read_at(&keys, None, Some(4));
     let (items, values) = (of_newest.items.clone(), of_newest.items.clone());
     lie(Box::new(move |read| *read = of_newest.clone()));
-    scene.assert_refused(&before, read(2).await, "the header is of block 3, not 2");
+    scene.assert_refused(&before, read(2).await, "block header has height 3, expected 2");
     lie(Box::new(move |read| read.items.clone_from(&items)));
     scene.assert_refused(&before, read(2).await, "proof of key 0");
     lie(Box::new(move |read| read.items[0].value.clone_from(&values[0].value)));
-    scene.assert_refused(&before, read(2).await, "the value of key 0 is not the committed one");
+    scene.assert_refused(&before, read(2).await, "value of key 0 does not match its committed hash");
     lie(Box::new(|read| read.items[0].value = None));
     scene.assert_refused(&before, read(2).await, "key 0 is present but has no value");
     scene.cluster.serve(&scene.node);
@@ -315,7 +314,7 @@ async fn an_earlier_height_is_answered_from_its_own_state_or_refused() {
 }
 
 #[tokio::test]
-async fn a_list_is_of_the_height_of_its_first_page() {
+async fn list_is_read_at_height_of_first_page() {
     let scene = Scene::new().await;
     let all = ["a", "b", "c", "config"];
     assert_eq!(names(&scene.list(everything()).await.unwrap()), all);
@@ -342,7 +341,7 @@ fn omit(page: &mut ListPage) {
 }
 
 #[tokio::test]
-async fn a_list_is_complete_or_refused() {
+async fn list_rejects_incomplete_or_forged_pages() {
     let scene = Scene::new().await;
     scene.cluster.vault.lock().commit(&[entity("aa", b"late"), entity("c", b"late")]);
     scene.list(everything()).await.unwrap();
@@ -362,22 +361,22 @@ async fn a_list_is_complete_or_refused() {
     };
     let empty = whole(&scene.cluster.vault.lock(), b"\x02", 4);
     let lies: Vec<(usize, &str, Lie)> = vec![
-        (0, "the list leads to another state root", Box::new(omit)),
-        (0, "the list leads to another state root", Box::new(move |page| *page = stray.clone())),
-        (0, "the list does not hold", Box::new(move |page| *page = narrower.clone())),
-        (0, "the list does not hold", Box::new(move |page| *page = empty.clone())),
-        (0, "is not the committed one", Box::new(|page| page.values[1] = b"forged".to_vec())),
-        (0, "1 values come with 2 new leaves", Box::new(|page| drop(page.values.pop()))),
-        (0, "3 values come with 2 new leaves", Box::new(|page| page.values.push(Vec::new()))),
+        (0, "invalid list proof: computed root does not match", Box::new(omit)),
+        (0, "invalid list proof: computed root does not match", Box::new(move |page| *page = stray.clone())),
+        (0, "invalid list proof", Box::new(move |page| *page = narrower.clone())),
+        (0, "invalid list proof", Box::new(move |page| *page = empty.clone())),
+        (0, "does not match its committed hash", Box::new(|page| page.values[1] = b"forged".to_vec())),
+        (0, "1 values for 2 new leaves", Box::new(|page| drop(page.values.pop()))),
+        (0, "3 values for 2 new leaves", Box::new(|page| page.values.push(Vec::new()))),
         (
             1,
-            "does not begin with the leaf that was last before",
+            "does not start with the last leaf of the previous page",
             Box::new(move |page| {
                 *page = skipping.clone();
             }),
         ),
-        (1, "the list leads to another state root", Box::new(omit)),
-        (1, "is not the committed one", Box::new(|page| page.values.swap(0, 1))),
+        (1, "invalid list proof: computed root does not match", Box::new(omit)),
+        (1, "does not match its committed hash", Box::new(|page| page.values.swap(0, 1))),
     ];
     for (number, words, lie) in lies {
         scene.lie_in_page(number, lie);
@@ -389,15 +388,15 @@ async fn a_list_is_complete_or_refused() {
     let mut pages = scene.reader.verified_list(VAULT, everything(), 2, height).unwrap();
     pages.next_page().await.unwrap();
     let refused = pages.next_page().await;
-    scene.assert_refused(&before, refused, "the list leads to another state root");
-    // After an honest answer the same list continues.
+    scene.assert_refused(&before, refused, "invalid list proof: computed root does not match");
+    // After an honest response the same list continues.
     scene.cluster.serve(&scene.node);
     assert_eq!(names(&pages.next_page().await.unwrap().unwrap()), ["c", "config"]);
     assert!(pages.is_complete());
 }
 
 #[tokio::test]
-async fn a_list_that_a_server_ends_too_early_is_not_called_complete() {
+async fn list_rejects_early_termination() {
     let scene = Scene::new().await;
     let cluster = scene.cluster.clone();
     scene.node.lists.answer(move |_, request| {
@@ -410,7 +409,7 @@ async fn a_list_that_a_server_ends_too_early_is_not_called_complete() {
 }
 
 #[tokio::test]
-async fn expired_items_are_left_out_of_lists_by_the_readers_clock() {
+async fn list_omits_expired_items_by_client_clock() {
     let scene = Scene::new().await;
     scene.cluster.vault.lock().commit_until(&[entity("b", b"over")], now() - 10);
     scene.cluster.vault.lock().commit_until(&[entity("c", b"still")], now() + 1000);
@@ -423,7 +422,7 @@ async fn expired_items_are_left_out_of_lists_by_the_readers_clock() {
 }
 
 #[tokio::test]
-async fn every_version_of_a_key_is_proved_back_to_its_creation() {
+async fn key_history_is_verified_back_to_creation() {
     let scene = Scene::new().await;
     for value in [&b"third"[..], b"fourth"] {
         scene.cluster.vault.lock().commit(&[entity("config", value)]);
@@ -448,8 +447,8 @@ async fn every_version_of_a_key_is_proved_back_to_its_creation() {
     let none = scene.reader.key_history(VAULT, &absent, 9, latest).await.unwrap();
     assert_eq!((none.versions.len(), none.end), (0, HistoryEnd::Absent));
 
-    // A server that skips versions or ends the history too early is refused; if it refuses to return more, the history
-    // is not reported as complete.
+    // A server that skips versions or ends the history early is rejected. If it reports older heights as pruned, the
+    // history is not reported as complete.
     let before = scene.remembered();
     for shown in [0, 1, 2] {
         let cluster = scene.cluster.clone();
@@ -458,7 +457,7 @@ async fn every_version_of_a_key_is_proved_back_to_its_creation() {
             Ok(cluster.answer(&v1::VerifiedGetRequest { at_height, ..request.clone() }))
         });
         let refused = scene.reader.key_history(VAULT, &key, 100, latest).await;
-        scene.assert_refused(&before, refused, &format!("the header is of block {shown}"));
+        scene.assert_refused(&before, refused, &format!("block header has height {shown}"));
     }
     let cluster = scene.cluster.clone();
     scene.node.verified.answer(move |_, request| match request.at_height {
@@ -479,7 +478,7 @@ fn check(bytes: &[u8]) -> Result<VerifiedProof, SavedProofError> {
 }
 
 #[tokio::test]
-async fn every_kind_of_saved_proof_is_checked_without_a_network() {
+async fn saved_proofs_of_every_kind_verify_offline() {
     let scene = Scene::new().await;
     let wanted = scene.cluster.vault.lock().transaction(2, 1);
     let by_id = TransactionChoice::Id(wanted.tx_id);
@@ -556,7 +555,7 @@ fn assert_no_byte_can_change(proof: &SavedProof) {
 }
 
 #[tokio::test]
-async fn a_saved_list_without_its_last_page_is_refused() {
+async fn saved_list_without_last_page_is_rejected() {
     let scene = Scene::new().await;
     // Pages of one leaf, so that the list has four.
     let cluster = scene.cluster.clone();

@@ -1,5 +1,5 @@
-//! Servers that lie about a vault, with one kind of lie each. The client refuses every lie, reports what is wrong,
-//! stores nothing of it, and accepts the truth afterwards.
+//! Byzantine servers that forge verified reads. The client must reject each forgery with a specific error, store
+//! nothing from it, and accept an honest response afterwards.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use ledger_proto::v1;
 use ledger_types::{StateKey, VaultRef};
 use tempfile::TempDir;
 
-/// A client that has received one honest answer, and the server that it keeps using.
+/// A client that has received one honest response, and its server.
 struct Scene {
     node: Arc<Node>,
     address: String,
@@ -70,7 +70,7 @@ impl Scene {
         self.reader.verified_get(VAULT, &[key()], VerifiedOptions::default()).await
     }
 
-    /// From now on answers about the vault are honest ones with this change.
+    /// Makes the server apply `change` to every response about the vault from now on.
     fn lie(&self, change: impl Fn(&mut VerifiedRead) + Send + Sync + 'static) {
         self.lie_about(is_about_the_vault, change);
     }
@@ -93,18 +93,18 @@ impl Scene {
         });
     }
 
-    /// From now on each answer about the vault is this one.
+    /// Makes the server replay `read` as every response about the vault from now on.
     fn repeat(&self, read: &VerifiedRead) {
         let read = read.clone();
         self.lie(move |answer| *answer = read.clone());
     }
 
-    /// An honest server's answer to a client that knows `known_size` blocks.
+    /// An honest server's response to a client that knows `known_size` blocks.
     fn honest(&self, known_size: Option<u64>) -> VerifiedRead {
         self.cluster.vault.lock().read(&[key()], known_size)
     }
 
-    /// Reads, and checks that the answer is refused with these words and nothing is stored.
+    /// Asserts that a read fails with an error containing `words`, and that nothing is stored.
     async fn assert_refused(&self, words: &str) -> VerificationError {
         self.assert_refused_by(&self.reader, words).await
     }
@@ -112,7 +112,7 @@ impl Scene {
     async fn assert_refused_by(&self, reader: &Client, words: &str) -> VerificationError {
         let before = remembered(self.state.path());
         let read = reader.verified_get(VAULT, &[key()], VerifiedOptions::default()).await;
-        let error = read.expect_err("a lie is not believed");
+        let error = read.expect_err("a forged response must be rejected");
         assert!(error.is_verification_refusal(), "{error}");
         assert!(error.to_string().contains(words), "`{error}` does not say `{words}`");
         assert_eq!(remembered(self.state.path()), before, "{words}");
@@ -122,14 +122,14 @@ impl Scene {
         }
     }
 
-    /// Makes the server honest again, and checks that its answer is accepted.
+    /// Makes the server honest again, and asserts that its response is accepted.
     async fn assert_truth_is_believed(&self, value: &[u8]) {
         self.cluster.serve(&self.node);
         assert_eq!(self.read().await.unwrap().into_single_value().unwrap(), value);
     }
 }
 
-/// Changes the signature lines of an answer's checkpoint.
+/// Modifies the signature lines of a response's checkpoint.
 fn sign_again(read: &mut VerifiedRead, change: impl Fn(&mut SignedNote)) {
     let mut note = SignedNote::parse(&read.block.note).unwrap();
     change(&mut note);
@@ -137,7 +137,7 @@ fn sign_again(read: &mut VerifiedRead, change: impl Fn(&mut SignedNote)) {
 }
 
 #[tokio::test]
-async fn a_stale_value_under_a_new_checkpoint_is_refused() {
+async fn read_rejects_stale_value_under_new_checkpoint() {
     let scene = Scene::of_one().await;
     let stale = scene.honest(None);
     scene.cluster.vault.lock().commit(&set(b"new"));
@@ -148,64 +148,64 @@ async fn a_stale_value_under_a_new_checkpoint_is_refused() {
         (read.block.header, read.block.header_path) = (header, header_path.clone());
         read.items.clone_from(&items);
     });
-    scene.assert_refused("the header is of block 1, not 2").await;
+    scene.assert_refused("block header has height 1, expected 2").await;
     // The new block with the old key proof, and the new proof with the old value.
     let items = stale.items.clone();
     scene.lie(move |read| read.items.clone_from(&items));
-    scene.assert_refused("proof of key 0: the path leads to another state root").await;
+    scene.assert_refused("proof of key 0: computed root does not match the state root").await;
     let value = stale.items[0].value.clone();
     scene.lie(move |read| read.items[0].value.clone_from(&value));
-    scene.assert_refused("the value of key 0 is not the committed one").await;
+    scene.assert_refused("value of key 0 does not match its committed hash").await;
     scene.assert_truth_is_believed(b"new").await;
 }
 
 #[tokio::test]
-async fn a_checkpoint_that_went_back_is_refused() {
+async fn read_rejects_checkpoint_rollback() {
     let scene = Scene::of_one().await;
     let old = scene.honest(None);
     scene.cluster.vault.lock().commit(&set(b"new"));
     scene.read().await.unwrap();
     scene.repeat(&old);
-    scene.assert_refused("the note has 2 blocks, 3 are known").await;
+    scene.assert_refused("it has 2 blocks, but 3 are already known").await;
     // Another process with the same state directory knows it, too.
     let later = reader(&scene.address, scene.state.path(), &scene.trust).await;
-    scene.assert_refused_by(&later, "the note has 2 blocks, 3 are known").await;
+    scene.assert_refused_by(&later, "it has 2 blocks, but 3 are already known").await;
     scene.assert_truth_is_believed(b"new").await;
 }
 
 #[tokio::test]
-async fn a_server_that_stays_behind_the_readers_own_write_is_refused() {
+async fn read_rejects_checkpoint_below_min_height() {
     let scene = Scene::of_one().await;
     let wanted = VerifiedOptions { min_height: 5, ..VerifiedOptions::default() };
     let error = scene.reader.verified_get(VAULT, &[key()], wanted).await.unwrap_err();
-    assert!(error.to_string().contains("ends at block 1, 5 is needed"), "{error}");
+    assert!(error.to_string().contains("ends at height 1, below the minimum height 5"), "{error}");
     assert!(error.is_verification_refusal());
     scene.assert_truth_is_believed(b"{}").await;
 }
 
 #[tokio::test]
-async fn another_vaults_proof_is_refused() {
+async fn read_rejects_proof_from_other_vault() {
     let scene = Scene::of_one().await;
     // The other vault has the same content, and the same node signs for it.
     let mut neighbour = Log::new(VaultRef::new(7, 8));
     neighbour.commit(&set(b"{}"));
     let foreign = neighbour.read(&[key()], None);
     scene.repeat(&foreign);
-    let log = "the note is about test.ledger/ns/7/vault/8/0, not test.ledger/ns/7/vault/9/0";
+    let log = "checkpoint belongs to log test.ledger/ns/7/vault/8/0, expected test.ledger/ns/7/vault/9/0";
     scene.assert_refused(log).await;
     let block = foreign.block.clone();
     scene.lie(move |read| {
         (read.block.header, read.block.header_path) = (block.header, block.header_path.clone());
     });
-    scene.assert_refused("the header is of vault 7/8").await;
+    scene.assert_refused("block header belongs to vault 7/8").await;
     let items = foreign.items.clone();
     scene.lie(move |read| read.items.clone_from(&items));
-    scene.assert_refused("proof of key 0: the path leads to another state root").await;
+    scene.assert_refused("proof of key 0: computed root does not match the state root").await;
     scene.assert_truth_is_believed(b"{}").await;
 }
 
 #[tokio::test]
-async fn a_server_that_takes_another_identity_is_refused() {
+async fn read_rejects_other_cluster_or_log_epoch() {
     let scene = Scene::of_one().await;
     let vault = |origin| {
         let mut log = Log::new(VAULT);
@@ -215,21 +215,21 @@ async fn a_server_that_takes_another_identity_is_refused() {
         log
     };
     let mine = Origin { domain: scene.trust.domain.clone(), vault: VAULT, log_epoch: 0 };
-    // A cluster with another name is refused, not remembered as a new log, though the same key signs.
+    // A different cluster domain is rejected, not stored as a new log, even though the same key signs.
     *scene.cluster.vault.lock() = vault(Origin { domain: "new.ledger".to_owned(), ..mine.clone() });
-    let log = "the note is about new.ledger/ns/7/vault/9/0, not test.ledger/ns/7/vault/9/0";
+    let log = "checkpoint belongs to log new.ledger/ns/7/vault/9/0, expected test.ledger/ns/7/vault/9/0";
     scene.assert_refused(log).await;
     // The same for a log of another epoch, which may have lost blocks.
     *scene.cluster.vault.lock() = vault(Origin { log_epoch: 1, ..mine.clone() });
     scene.assert_refused("log epoch is 1, not 0: history may have been lost").await;
-    // The metadata of another cluster are refused as well, by a client that needs them.
+    // Metadata from another cluster is also rejected by a client that has to fetch it.
     *scene.cluster.system.lock() = {
         let mut system = Log::new(VaultRef::SYSTEM);
         system.vault.origin.domain = "new.ledger".to_owned();
         system
     };
     let later = reader(&scene.address, scene.state.path(), &scene.trust).await;
-    scene.assert_refused_by(&later, "the note is about new.ledger/ns/0/vault/0/0").await;
+    scene.assert_refused_by(&later, "checkpoint belongs to log new.ledger/ns/0/vault/0/0").await;
 }
 
 fn evidence_of(error: VerificationError) -> std::path::PathBuf {
@@ -240,7 +240,7 @@ fn evidence_of(error: VerificationError) -> std::path::PathBuf {
 }
 
 #[tokio::test]
-async fn a_forked_history_is_refused_and_both_notes_convict_the_signer() {
+async fn fork_is_rejected_and_evidence_is_saved() {
     let scene = Scene::of_one().await;
     scene.cluster.vault.lock().commit(&set(b"one"));
     scene.read().await.unwrap();
@@ -250,11 +250,11 @@ async fn a_forked_history_is_refused_and_both_notes_convict_the_signer() {
         values.iter().for_each(|value| log.commit(&set(value)));
         log
     };
-    // As long as the known one; longer, with an honest path of its own; longer, without a path.
+    // Forks of the same length, longer with a valid consistency proof of their own, and longer without one.
     let honest = std::mem::replace(&mut *scene.cluster.vault.lock(), history(&[]));
     for values in [&[&b"two"[..]][..], &[b"two", b"three", b"four"]] {
         *scene.cluster.vault.lock() = history(values);
-        let error = scene.assert_refused("FORK of the log of vault 7/9").await;
+        let error = scene.assert_refused("FORK detected in the log of vault 7/9").await;
         let [first, second] = convicting(&evidence_of(error), &scene.trust);
         assert_eq!((first.size, second.size), (3, 2 + values.len() as u64));
         assert_eq!(first.origin, second.origin);
@@ -262,14 +262,14 @@ async fn a_forked_history_is_refused_and_both_notes_convict_the_signer() {
         assert_ne!(second.root, first.root);
     }
     scene.lie(|read| read.block.consistency = None);
-    scene.assert_refused("no consistency path from size 3").await;
+    scene.assert_refused("missing consistency proof from size 3").await;
     *scene.cluster.vault.lock() = honest;
     scene.cluster.vault.lock().commit(&set(b"honest"));
     scene.assert_truth_is_believed(b"honest").await;
 }
 
 #[tokio::test]
-async fn two_clients_with_two_histories_hold_the_evidence_between_them() {
+async fn split_view_is_provable_from_both_clients_checkpoints() {
     // With one signature needed, one node can show each client another history. Neither client sees more than its own;
     // comparing the checkpoints that both stored convicts the signer.
     let (left, right) = (Scene::of_one().await, Scene::of_one().await);
@@ -288,11 +288,11 @@ async fn two_clients_with_two_histories_hold_the_evidence_between_them() {
     // As soon as one client is shown the other's history, it detects the fork.
     let other = right.honest(Some(3));
     left.repeat(&other);
-    left.assert_refused("FORK of the log of vault 7/9").await;
+    left.assert_refused("FORK detected in the log of vault 7/9").await;
 }
 
 #[tokio::test]
-async fn a_forged_absence_is_refused() {
+async fn read_rejects_forged_absence() {
     let scene = Scene::of_one().await;
     let changes = ["a", "b", "other"].map(|name| (StateKey::entity(name), b"x".to_vec()));
     scene.cluster.vault.lock().commit(&changes);
@@ -306,23 +306,23 @@ async fn a_forged_absence_is_refused() {
     let leaf = other.clone();
     let forgeries: Vec<(&str, Forge)> = vec![
         ("is present but has no value", Box::new(|_| ())),
-        ("the leaf's key takes another side", Box::new(move |proof| *proof = other.clone())),
-        ("the leaf's key takes another side", Box::new(move |proof| *proof = near.clone())),
+        ("leaf key diverges from the requested key", Box::new(move |proof| *proof = other.clone())),
+        ("leaf key diverges from the requested key", Box::new(move |proof| *proof = near.clone())),
         // Another leaf under the key's own path, and the key's own leaf under another key.
         (
-            "the leaf's key takes another side",
+            "leaf key diverges from the requested key",
             Box::new(move |proof| {
                 (proof.leaf_key, proof.record) = (leaf.leaf_key.clone(), leaf.record);
             }),
         ),
         (
-            "the path leads to another state root",
+            "computed root does not match the state root",
             Box::new(|proof| {
                 proof.leaf_key.push(b'x');
             }),
         ),
-        ("the path leads to another state root", Box::new(|proof| proof.path.clear())),
-        ("the leaf's key has 0 bytes", Box::new(|proof| proof.leaf_key.clear())),
+        ("computed root does not match the state root", Box::new(|proof| proof.path.clear())),
+        ("leaf key has 0 bytes", Box::new(|proof| proof.leaf_key.clear())),
     ];
     for (words, forge) in forgeries {
         scene.lie(move |read| {
@@ -332,12 +332,12 @@ async fn a_forged_absence_is_refused() {
         scene.assert_refused(words).await;
     }
     scene.lie(|read| read.items.clear());
-    scene.assert_refused("0 keys answered, 1 asked for").await;
+    scene.assert_refused("response has 0 keys, but 1 were requested").await;
     scene.assert_truth_is_believed(b"{}").await;
 }
 
 #[tokio::test]
-async fn a_forged_presence_is_refused() {
+async fn read_rejects_forged_presence() {
     let scene = Scene::of_one().await;
     scene.cluster.vault.lock().commit(&[(StateKey::entity("grant"), b"yes".to_vec())]);
     scene.read().await.unwrap();
@@ -359,11 +359,11 @@ async fn a_forged_presence_is_refused() {
         read.items.clone_from(&granted);
         read.items[0].proof.leaf_key = StateKey::entity("not-granted").as_bytes().to_vec();
     });
-    refused(read().await.unwrap_err(), "the path leads to another state root");
+    refused(read().await.unwrap_err(), "computed root does not match the state root");
 }
 
 #[tokio::test]
-async fn a_vault_is_not_argued_away() {
+async fn read_rejects_forged_vault_absence() {
     let scene = Scene::of_one().await;
     let stranger = [StateKey::entity("shard/1234")];
     let absent = scene.cluster.system.lock().read(&stranger, None).items;
@@ -381,20 +381,20 @@ async fn a_vault_is_not_argued_away() {
 }
 
 #[tokio::test]
-async fn one_bad_cosigner_does_not_make_a_note_count() {
+async fn threshold_is_not_met_by_one_byzantine_cosigner() {
     let scene = Scene::of_three().await;
-    let too_few = "the note does not count: 1 voters cosigned in time, 2 must have";
+    let too_few = "checkpoint is not trusted: too few valid cosignatures: got 1, need 2";
     let checkpoint = scene.cluster.vault.lock().vault.checkpoint();
     let signers = |cosigned_by: &[(u8, u64)]| {
         scene.cluster.vault.lock().cosigned_by = cosigned_by.to_vec();
     };
-    // Alone; one key twice; a node that no longer votes; an old checkpoint that only one signs again.
+    // Cases: one signer, one key twice, a former voter, and old checkpoints that only one node re-signs.
     let lines: [(&[(u8, u64)], &str); 5] = [
-        (&[], "2 must have"),
-        (&[(1, 5)], "left out: 1 of a key that counts already"),
-        (&[(4, 0)], "left out: 1 of no voter"),
-        (&[(2, 10_000), (3, 10_000)], "left out: 2 too old"),
-        (&[(2, 601)], "left out: 1 too old"),
+        (&[], "need 2"),
+        (&[(1, 5)], "ignored: 1 from keys already counted"),
+        (&[(4, 0)], "ignored: 1 from unknown keys"),
+        (&[(2, 10_000), (3, 10_000)], "ignored: 2 too old"),
+        (&[(2, 601)], "ignored: 1 too old"),
     ];
     for (cosigned_by, why) in lines {
         signers(cosigned_by);
@@ -408,28 +408,28 @@ async fn one_bad_cosigner_does_not_make_a_note_count() {
         scene.lie(move |read| sign_again(read, |note| note.signatures.push(line.clone())));
         scene.assert_refused(too_few).await;
     }
-    // Log signatures have no time, whoever creates them.
+    // Log signatures have no timestamp, so they never count.
     let lines = [2, 3].map(|number| node_key_of(number).sign_log(&checkpoint));
     scene.lie(move |read| sign_again(read, |note| note.signatures.extend(lines.clone())));
     scene.assert_refused(too_few).await;
     // An invalid signature of a known key invalidates the note, however many valid ones there are.
     signers(&[(2, 0), (3, 0)]);
     scene.lie(|read| sign_again(read, |note| note.signatures[2].signature[20] ^= 1));
-    scene.assert_refused("signature of the known key test.ledger/node/n2 is bad").await;
+    scene.assert_refused("invalid signature from known key test.ledger/node/n2").await;
     scene.assert_truth_is_believed(b"{}").await;
 }
 
 #[tokio::test]
-async fn a_directory_that_one_node_signs_alone_names_no_voters() {
+async fn metadata_signed_below_threshold_is_rejected() {
     // The bad node makes itself the only voter of the vault's shard and invents a state.
     let scene = Scene::of_three().await;
     let alone = Cluster::of(&[1]);
     alone.vault.lock().commit(&set(b"invented"));
     alone.serve(&scene.node);
     let later = reader(&scene.address, scene.state.path(), &scene.trust).await;
-    let too_few = "the note does not count: 1 voters cosigned in time, 2 must have";
+    let too_few = "checkpoint is not trusted: too few valid cosignatures: got 1, need 2";
     scene.assert_refused_by(&later, too_few).await;
-    // Together with an accomplice it succeeds; that is what a threshold of two means.
+    // With an accomplice, the attack meets the threshold of two and succeeds.
     alone.system.lock().cosigned_by = vec![(3, 0)];
     let state = tempfile::tempdir().unwrap();
     let newcomer = reader(&scene.address, state.path(), &scene.trust).await;
@@ -438,14 +438,14 @@ async fn a_directory_that_one_node_signs_alone_names_no_voters() {
 }
 
 #[tokio::test]
-async fn an_old_note_is_nothing_to_a_client_without_memory() {
+async fn new_client_rejects_old_cosignatures() {
     let scene = Scene::of_three().await;
     scene.cluster.vault.lock().signed_by = 4;
     let state = tempfile::tempdir().unwrap();
     let newcomer = reader(&scene.address, state.path(), &scene.trust).await;
     for (age, counted) in [(10_000, 0), (700, 0)] {
         scene.cluster.vault.lock().cosigned_by = vec![(1, age), (2, age), (3, age)];
-        let words = format!("{counted} voters cosigned in time, 2 must have");
+        let words = format!("too few valid cosignatures: got {counted}, need 2");
         scene.assert_refused_by(&newcomer, &words).await;
     }
     scene.cluster.vault.lock().cosigned_by = vec![(1, 500), (2, 500)];
@@ -454,7 +454,7 @@ async fn an_old_note_is_nothing_to_a_client_without_memory() {
 }
 
 #[tokio::test]
-async fn an_expired_grant_in_an_idle_vault_is_no_grant() {
+async fn read_treats_expired_entity_in_idle_vault_as_absent() {
     // The last block is older than the expiry, so nothing in the vault shows that the entity has expired.
     let scene = Scene::of_one().await;
     let grant = |expires_at| scene.cluster.vault.lock().commit_until(&set(b"yes"), expires_at);

@@ -1,4 +1,4 @@
-//! Namespace names against a lying node: only the current, proved mapping is accepted.
+//! Namespace lookups against a Byzantine node: only the current, verified mapping is accepted.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl Scene {
         self.cluster.system.lock().read(&[StateKey::entity(&namespace_name_key(name))], None)
     }
 
-    /// The error of resolving `acme` if the node answers with this proof.
+    /// The error from resolving `acme` if the node responds with this proof.
     async fn refusal_of(&self, proof: &VerifiedRead) -> String {
         let package = proof.encode();
         self.node.verified.answer(move |_, _| {
@@ -73,7 +73,7 @@ async fn name_lookup_rejects_forged_mappings() {
     assert!(said.contains("proof of key 0"), "{said}");
     let mut forged = scene.proof_of("acme");
     forged.items[0].value = Some(NamespaceNameEntity { id: RIVAL }.encode());
-    assert!(scene.refusal_of(&forged).await.contains("is not the committed one"));
+    assert!(scene.refusal_of(&forged).await.contains("does not match its committed hash"));
     forged.items[0].value = None;
     assert!(scene.refusal_of(&forged).await.contains("is present but has no value"));
 }
@@ -85,7 +85,7 @@ async fn name_lookup_rejects_replay_after_name_reuse() {
     assert_eq!(scene.client.verified_namespace_id("acme").await.unwrap(), ACME);
     scene.cluster.name_namespace(RIVAL, "acme");
     assert_eq!(scene.client.verified_namespace_id("acme").await.unwrap(), RIVAL);
-    assert!(scene.refusal_of(&old).await.contains("the note has 4 blocks, 5 are known"));
+    assert!(scene.refusal_of(&old).await.contains("it has 4 blocks, but 5 are already known"));
 
     // A client that remembers nothing: the old block under the current checkpoint.
     let scene = Scene::new().await;
@@ -93,5 +93,5 @@ async fn name_lookup_rejects_replay_after_name_reuse() {
     scene.cluster.name_namespace(RIVAL, "acme");
     let key = [StateKey::entity(&namespace_name_key("acme"))];
     let past = scene.cluster.system.lock().read_at(&key, Some(height), None);
-    assert!(scene.refusal_of(&past).await.contains("the header is of block 3, not 4"));
+    assert!(scene.refusal_of(&past).await.contains("block header has height 3, expected 4"));
 }

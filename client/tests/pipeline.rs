@@ -23,7 +23,7 @@ fn key_of(message: &v1::WriteStreamRequest) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn many_writes_share_a_stream_and_each_gets_its_own_answer() {
+async fn pipeline_multiplexes_writes_on_one_stream() {
     let (node, address) = start().await;
     node.streamed.answer(|_, message| Ok(streamed(written(number_of(message)))));
     let client = connect(&[&address]).await;
@@ -44,7 +44,7 @@ async fn many_writes_share_a_stream_and_each_gets_its_own_answer() {
 }
 
 #[tokio::test]
-async fn a_refused_write_follows_the_hint_and_the_others_stay() {
+async fn pipeline_follows_leader_hint() {
     let (follower, follower_address) = start().await;
     let (leader, leader_address) = start().await;
     let hint = leader_address.clone();
@@ -59,11 +59,11 @@ async fn a_refused_write_follows_the_hint_and_the_others_stay() {
     assert_eq!(pipeline.submit(VAULT, set("5")).await.unwrap().await.unwrap().height, 5);
     assert_eq!((follower.streamed.count(), leader.streamed.count()), (1, 2));
     let keys = [&follower, &leader].map(|node| key_of(&node.streamed.seen.lock()[0]));
-    assert_eq!(keys[0], keys[1], "a repetition is the same write");
+    assert_eq!(keys[0], keys[1], "a retry reuses the idempotency key");
 }
 
 #[tokio::test]
-async fn an_answer_that_was_forwarded_teaches_the_leader() {
+async fn pipeline_learns_leader_from_forwarded_response() {
     let (follower, follower_address) = start().await;
     let (leader, leader_address) = start().await;
     follower.streamed.answer(move |_, _| {
@@ -97,9 +97,9 @@ async fn first_write_ends_with(
     (outcome, seen)
 }
 
-/// A broken stream, a silent node, and one that reports an unknown outcome: the write is resent unchanged.
+/// After a failed stream, a timeout or an unknown outcome, the write is resent unchanged.
 #[tokio::test]
-async fn an_unanswered_write_is_sent_again_with_the_same_key() {
+async fn pipeline_retries_with_same_idempotency_key() {
     let unknown = || Ok(streamed_refusal(Code::Unknown, "OUTCOME_UNKNOWN", &[]));
     let broken = || Err(Status::unavailable("gone"));
     let drained = || Err(refusal(Code::Unavailable, "DRAINING", &[], None));
@@ -118,7 +118,7 @@ async fn an_unanswered_write_is_sent_again_with_the_same_key() {
 
 /// The same rule as for single writes: see `calls.rs`.
 #[tokio::test]
-async fn a_failed_condition_is_no_outcome_on_an_attempt_without_an_answer() {
+async fn pipeline_reports_unknown_outcome_for_failed_condition_on_retry() {
     use v1::WriteErrorCode::{AlreadyCommitted, KeyExists};
     let unknown = || Ok(streamed_refusal(Code::Unknown, "OUTCOME_UNKNOWN", &[]));
     let broken = || Err(Status::unavailable("gone"));
@@ -140,7 +140,7 @@ async fn a_failed_condition_is_no_outcome_on_an_attempt_without_an_answer() {
 }
 
 #[tokio::test]
-async fn a_full_window_holds_the_next_write_back() {
+async fn pipeline_blocks_when_window_is_full() {
     let (node, address) = start().await;
     node.streamed.answer(|number, _| match number {
         0..2 => Ok(None),
@@ -157,10 +157,10 @@ async fn a_full_window_holds_the_next_write_back() {
         let mut third = std::pin::pin!(pipeline.submit(VAULT, set("3")));
         tokio::select! {
             biased;
-            _ = &mut third => panic!("there was room for a third write"),
+            _ = &mut third => panic!("the window admitted a third write"),
             () = std::future::ready(()) => {}
         }
-        // The first two are resent after their attempts time out, and make room.
+        // The first two are resent after their attempts time out, which frees the window.
         third.await.unwrap().await.unwrap();
     }
     first.await.unwrap();
@@ -168,7 +168,7 @@ async fn a_full_window_holds_the_next_write_back() {
 }
 
 #[tokio::test]
-async fn writes_in_flight_finish_without_the_pipeline() {
+async fn pipeline_completes_in_flight_writes_after_drop() {
     let (node, address) = start().await;
     *node.streamed.delay.lock() = Duration::from_millis(50);
     node.streamed.answer(|number, _| match number {
@@ -183,7 +183,7 @@ async fn writes_in_flight_finish_without_the_pipeline() {
 }
 
 #[tokio::test]
-async fn a_write_beyond_the_limit_is_not_sent_and_harms_no_other() {
+async fn pipeline_rejects_oversized_write_without_affecting_others() {
     let (node, address) = start().await;
     node.streamed.answer(|_, message| Ok(streamed(written(number_of(message)))));
     let client = connect(&[&address]).await;
@@ -196,7 +196,7 @@ async fn a_write_beyond_the_limit_is_not_sent_and_harms_no_other() {
 }
 
 #[tokio::test]
-async fn plain_writes_share_a_stream_while_many_are_in_flight() {
+async fn concurrent_writes_switch_to_shared_stream() {
     let (node, address) = start().await;
     node.streamed.answer(|_, message| Ok(streamed(written(number_of(message)))));
     node.writes.answer(|_, request| {
@@ -227,7 +227,7 @@ async fn plain_writes_share_a_stream_while_many_are_in_flight() {
 }
 
 #[tokio::test]
-async fn streamed_write_falls_back_to_unary_when_stream_is_refused() {
+async fn streamed_write_falls_back_to_unary_when_stream_is_rejected() {
     for refusal in [Status::unimplemented("no route"), Status::resource_exhausted("no stream")] {
         let (node, address) = start().await;
         *node.stream_refusal.lock() = Some(refusal);
@@ -243,7 +243,7 @@ async fn streamed_write_falls_back_to_unary_when_stream_is_refused() {
 }
 
 #[tokio::test]
-async fn a_write_that_went_by_stream_keeps_its_own_deadline_and_its_meaning() {
+async fn streamed_write_keeps_deadline_and_error_semantics() {
     let (node, address) = start().await;
     let mut config = config(&[&address]);
     config.stream_writes_from = 1;
@@ -251,7 +251,7 @@ async fn a_write_that_went_by_stream_keeps_its_own_deadline_and_its_meaning() {
     node.streamed.answer(|_, _| Ok(streamed(rejected(v1::WriteErrorCode::KeyExists))));
     let error = client.write(VAULT, set("1")).await.unwrap_err();
     assert!(matches!(error, ClientError::Rejected(_)), "{error:?}");
-    // No answer: the caller's deadline ends the write, and its outcome is unknown.
+    // Without a response, the write fails at the caller's deadline with an unknown outcome.
     node.streamed.answer(|_, _| Ok(None));
     let hurried = client.with_deadline(Duration::from_millis(200));
     let error = hurried.write(VAULT, set("2")).await.unwrap_err();

@@ -1,8 +1,7 @@
-//! Checks proof files of the SDK with the second implementation in `proof/python/`: both must accept and refuse the
-//! same files.
+//! Differential test against the independent verifier in `proof/python/`: both must accept and reject the same proof
+//! files.
 //!
-//! Owns the processes that it runs. Without a `python3` that has the Ed25519 package, the test prints the reason and is
-//! skipped.
+//! Skipped, with a message, unless `python3` has the Ed25519 package.
 
 use std::path::Path;
 use std::process::Command;
@@ -24,7 +23,7 @@ use ledger_types::{StateKey, VaultRef};
 /// Distance between the changed bytes; not a divisor of any field's length.
 const STRIDE: usize = 31;
 
-/// The verifier's output for a file, line by line, or nothing if it is refused.
+/// The verifier's output lines for a file; `None` if it is rejected.
 type FileReport = Option<Vec<String>>;
 
 /// The results of the SDK.
@@ -167,7 +166,7 @@ pub(crate) fn crafted_files(cluster: &Cluster) -> Vec<Vec<u8>> {
     subjects.into_iter().map(|subject| SavedProof::new(Vec::new(), subject).encode()).collect()
 }
 
-/// Each file cut short, too long, and with single bits changed at this distance.
+/// Corrupted variants of each file: truncated, extended, and with one bit flipped every `stride` bytes.
 pub(crate) fn damaged_files(honest: &[Vec<u8>], stride: usize) -> Vec<Vec<u8>> {
     let mut files = Vec::new();
     for honest in honest {
@@ -183,7 +182,7 @@ pub(crate) fn damaged_files(honest: &[Vec<u8>], stride: usize) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn both_implementations_say_the_same_about_proof_files() {
+async fn python_verifier_matches_library() {
     let Some(python) = verifier_python("Python verifier") else { return };
     let state = tempfile::tempdir().unwrap();
     write_bundle(&state.path().join("bundle"), &bundle()).unwrap();
@@ -215,7 +214,7 @@ async fn both_implementations_say_the_same_about_proof_files() {
     for (number, (said, expected)) in said.iter().zip(&expected).enumerate() {
         assert_eq!(said, expected, "file {number}");
     }
-    // Under a bundle with other keys every file is refused.
+    // Under a bundle with other keys, every file is rejected.
     let mut stranger = bundle();
     stranger.voters[0].public_key = crate::support::chain::node_key_of(9).public_key();
     write_bundle(&state.path().join("bundle"), &stranger).unwrap();

@@ -1,4 +1,4 @@
-//! Verified reads: honest answers are accepted and stored, others are refused.
+//! Verified reads: honest responses are accepted and their checkpoints stored; all others are rejected.
 
 use std::path::Path;
 
@@ -32,7 +32,7 @@ fn refused(error: ClientError) -> VerificationError {
 }
 
 #[tokio::test]
-async fn an_honest_answer_is_believed_and_remembered() {
+async fn verified_get_accepts_honest_response_and_stores_checkpoint() {
     let state = tempfile::tempdir().unwrap();
     let (node, address) = start().await;
     let cluster = Cluster::new();
@@ -57,7 +57,7 @@ async fn an_honest_answer_is_believed_and_remembered() {
 }
 
 #[tokio::test]
-async fn voters_are_learnt_once() {
+async fn voters_are_cached() {
     let state = tempfile::tempdir().unwrap();
     let (node, address) = start().await;
     Cluster::new().serve(&node);
@@ -70,7 +70,7 @@ async fn voters_are_learnt_once() {
 }
 
 #[tokio::test]
-async fn a_tampered_answer_is_refused_and_changes_nothing() {
+async fn verified_get_rejects_tampered_response() {
     let state = tempfile::tempdir().unwrap();
     let (node, address) = start().await;
     let cluster = Cluster::new();
@@ -93,7 +93,7 @@ async fn a_tampered_answer_is_refused_and_changes_nothing() {
     let expected = VerifyError::ValueMismatch { index: 0 };
     assert!(matches!(error, VerificationError::Refused(error) if error == expected));
     assert_eq!(known(state.path(), VAULT).size, 2);
-    // Bytes after the end, an answer to another request, and no answer at all.
+    // Trailing bytes, the response to another request, and an empty response.
     let honest = cluster.clone();
     node.verified.answer(move |number, request| {
         let mut answer = honest.answer(request);
@@ -118,7 +118,7 @@ async fn a_tampered_answer_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_vault_that_does_not_exist_is_proved_absent() {
+async fn missing_vault_is_proved_absent() {
     let state = tempfile::tempdir().unwrap();
     let (node, address) = start().await;
     Cluster::new().serve(&node);
@@ -129,7 +129,7 @@ async fn a_vault_that_does_not_exist_is_proved_absent() {
 }
 
 #[tokio::test]
-async fn trust_on_first_use_pins_and_then_refuses_another_bundle() {
+async fn trust_on_first_use_pins_bundle_and_rejects_others() {
     let state = tempfile::tempdir().unwrap();
     let (node, address) = start().await;
     Cluster::new().serve(&node);
@@ -166,7 +166,7 @@ async fn trust_on_first_use_pins_and_then_refuses_another_bundle() {
 }
 
 #[tokio::test]
-async fn a_client_that_verifies_remembers_unless_it_is_asked_to_forget() {
+async fn checkpoints_are_persisted_unless_disabled() {
     let state = tempfile::tempdir().unwrap();
     let (node, address) = start().await;
     let cluster = Cluster::new();
@@ -191,11 +191,11 @@ async fn a_client_that_verifies_remembers_unless_it_is_asked_to_forget() {
     assert!(matches!(&error, ClientError::Config(_)), "{error}");
     assert!(error.to_string().contains("forgets_checkpoints"), "{error}");
     settings.forgets_checkpoints = true;
-    assert_eq!(read(&settings).await.unwrap(), 1, "it knows no better");
+    assert_eq!(read(&settings).await.unwrap(), 1, "without stored checkpoints the rollback is not detected");
 }
 
 #[tokio::test]
-async fn a_bundle_that_the_pinned_one_vouches_for_takes_its_place() {
+async fn pinned_bundle_is_replaced_by_linked_successor() {
     let state = tempfile::tempdir().unwrap();
     let (node, address) = start().await;
     let cluster = Cluster::new();
@@ -221,7 +221,7 @@ async fn a_bundle_that_the_pinned_one_vouches_for_takes_its_place() {
 }
 
 #[tokio::test]
-async fn a_pinned_bundle_is_followed_once_other_nodes_vote_for_the_directory() {
+async fn pinned_bundle_rotates_when_system_voters_change() {
     let state = tempfile::tempdir().unwrap();
     let (node, address) = start().await;
     let cluster = Cluster::new();
@@ -267,7 +267,7 @@ fn lowered(first: &TrustBundle) -> [TrustBundle; 2] {
 }
 
 #[tokio::test]
-async fn a_bundle_that_lowers_the_rule_is_refused_by_name_although_it_is_vouched_for() {
+async fn linked_bundle_with_lower_threshold_is_rejected() {
     let first = TrustBundle { floor: 2, ..bundle_of(&[1, 2, 3], Threshold::Majority) };
     for second in lowered(&first) {
         let state = tempfile::tempdir().unwrap();
@@ -312,7 +312,7 @@ async fn a_bundle_that_lowers_the_rule_is_refused_by_name_although_it_is_vouched
 }
 
 #[tokio::test]
-async fn readers_at_once_agree_on_one_chain() {
+async fn concurrent_readers_store_newest_checkpoint() {
     let state = tempfile::tempdir().unwrap();
     let (node, address) = start().await;
     let cluster = Cluster::new();

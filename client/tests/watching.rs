@@ -16,7 +16,7 @@ fn block(height: u64) -> Result<v1::BlockAnnouncement, Status> {
 }
 
 #[tokio::test]
-async fn broken_streams_are_resumed_without_gap_or_repeat() {
+async fn watch_resumes_without_gaps_or_duplicates() {
     let (node, address) = start().await;
     node.watches.answer(|number, request| {
         let start = request.start_height;
@@ -51,7 +51,7 @@ async fn broken_streams_are_resumed_without_gap_or_repeat() {
 }
 
 #[tokio::test]
-async fn a_gap_that_stays_is_an_error_and_not_silence() {
+async fn watch_fails_on_persistent_gap() {
     let (node, address) = start().await;
     node.watches.answer(|_, request| {
         let items = vec![block(request.start_height + 1)];
@@ -63,7 +63,7 @@ async fn a_gap_that_stays_is_an_error_and_not_silence() {
 }
 
 #[tokio::test]
-async fn a_refused_watch_ends() {
+async fn watch_fails_on_non_retryable_error() {
     let (node, address) = start().await;
     node.watches.answer(|_, _| Err(refusal(Code::NotFound, "VAULT_NOT_FOUND", &[], None)));
     let client = connect(&[&address]).await;

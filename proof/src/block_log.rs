@@ -1,8 +1,8 @@
-//! A vault's block log: the headers of its blocks, and the RFC 6962 tree over their hashes, grown one leaf at a time.
+//! A vault's block log: block headers and the append-only Merkle tree (RFC 6962) over their hashes.
 //!
-//! Owns the 200 canonical bytes of a header, whose leaf hash identifies the block. Nodes of complete subtrees never
-//! change, so each is stored once; roots and proofs are assembled from them. Must never verify a proof: `rfc9162` does
-//! that.
+//! A header has a canonical 200-byte encoding, and its leaf hash identifies the block. Nodes of complete subtrees never
+//! change, so each is stored once; roots and proofs are assembled from them. Proofs are verified separately, in
+//! `rfc9162`.
 
 use ledger_types::{Digest, VaultRef};
 
@@ -17,20 +17,20 @@ const MAGIC: [u8; 16] = *b"vault-block/v1\0\0";
 /// Flag bit: the block contains one recovery operation, and its transactions may not explain the change of state.
 pub const FLAG_RECOVERY: u32 = 1;
 
-/// Nanoseconds by which a block's time may be ahead of the next entry's: the vault's time then stands still until the
-/// entries catch up. If it is further ahead, its clock was wrong, and the next block resets the vault's time.
+/// Maximum nanoseconds by which a block's time may be ahead of the next entry's. Within this bound, the vault's time is
+/// held constant until the entries catch up. Beyond it, a clock was wrong, and the next block resets the vault's time.
 const TIME_AHEAD_MAX_NS: u64 = 60_000_000_000;
 
 /// One block of a vault, without its transactions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct BlockHeader {
     pub vault: VaultRef,
     /// Number of the block, from 0; its index in the vault's block log.
     pub height: u64,
     /// Hash of the previous block, zero for genesis.
     pub previous_hash: Digest,
-    /// Root over the transactions' bytes.
+    /// Merkle root of the encoded transactions.
     pub tx_root: Digest,
     /// Number of transactions; their inclusion proofs are checked with this size.
     pub tx_count: u32,
@@ -50,7 +50,7 @@ pub struct BlockHeader {
 
 /// The log entry that creates a block: shard, term, index and the block time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct EntryPosition {
     pub shard: u64,
     pub term: u64,
@@ -107,7 +107,7 @@ impl BlockHeader {
         bytes
     }
 
-    /// Reads exactly [`HEADER_LEN`] bytes. Refuses unknown flags and non-zero reserved bytes.
+    /// Decodes exactly [`HEADER_LEN`] bytes. Rejects unknown flags and non-zero reserved bytes.
     pub fn decode(bytes: &[u8]) -> Result<BlockHeader, DecodeError> {
         let mut reader = Reader::new(bytes);
         reader.magic(MAGIC, "header magic", "is not vault-block/v1")?;
@@ -159,7 +159,7 @@ impl BlockHeader {
 
 /// The stored nodes of one log. Node `(level, index)` covers the entries from `index << level` up to the next node's.
 pub trait LogNodes {
-    /// Reads a node that the log has emitted; a missing one is a fault.
+    /// Reads a node that the log has emitted. A missing node is an error.
     fn node(&self, level: u8, index: u64) -> Result<Digest, ReadFault>;
 }
 
@@ -231,7 +231,7 @@ pub fn inclusion_path(
     size: u64,
     nodes: &dyn LogNodes,
 ) -> Result<Vec<Digest>, ReadFault> {
-    assert!(index < size, "only an entry of the log has a path");
+    assert!(index < size, "the index must be within the log");
     let (mut low, mut high) = (0, size);
     let mut path = Vec::new();
     while high - low > 1 {
@@ -281,7 +281,7 @@ pub fn consistency_path(
 
 /// The largest power of two below `len`, where RFC 6962 splits.
 fn split(len: u64) -> u64 {
-    assert!(len > 1, "a single entry does not split");
+    assert!(len > 1, "a range of one entry cannot be split");
     1 << (63 - (len - 1).leading_zeros())
 }
 
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn roots_equal_those_of_the_transaction_tree_which_has_another_builder() {
+    fn log_root_matches_transaction_tree_builder() {
         let (stored, roots) = grow(130);
         let leaves: Vec<Digest> = (0..130).map(entry).collect();
         for size in 0..=130 {
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn every_proof_between_sizes_up_to_64_verifies_and_only_as_itself() {
+    fn log_proofs_verify_for_all_sizes_up_to_64() {
         let (stored, roots) = grow(64);
         for size in 1..=64u64 {
             let root = &roots[size as usize];
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn edges_of_consistency_are_refused() {
+    fn consistency_proof_rejects_edge_cases() {
         let (stored, roots) = grow(9);
         let shrinks = verify_consistency(9, &roots[9], 8, &roots[8], &[]);
         assert_eq!(shrinks, Err(PathError::SizeShrinks { old: 9, new: 8 }));
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loaded_frontier_goes_on_as_the_one_that_stayed() {
+    fn frontier_loaded_from_store_appends_identically() {
         let (stored, roots) = grow(100);
         for size in 0..100 {
             let mut frontier = Frontier::load(size, &stored).unwrap();

@@ -1,8 +1,8 @@
 //! A block header with its proof: a signed checkpoint, the header's inclusion path, and a consistency proof from the
 //! client's last checkpoint. Reads and receipts both build on it.
 //!
-//! Owns what a client keeps of a log, too: the last checkpoint that it verified, which the next one must extend. Must
-//! never take a checkpoint by itself as proof of anything below it.
+//! This module also defines the client's stored state for a log: the last verified checkpoint, which the next one must
+//! extend. A checkpoint alone proves nothing about a block; the inclusion path is always required.
 
 use ledger_types::Digest;
 use thiserror::Error;
@@ -41,7 +41,7 @@ pub struct ConsistencyProof {
     pub path: Vec<Digest>,
 }
 
-/// What a client trusts at the time of a check.
+/// The trust inputs of a verification.
 #[derive(Clone, Copy)]
 pub struct Trust<'a> {
     /// The trust bundle.
@@ -49,7 +49,7 @@ pub struct Trust<'a> {
     /// The voters of the vault's shard, in each configuration that counts. For `_system` the bundle's own; for other
     /// vaults they were read from `_system`, and the caller is responsible for verifying them.
     pub voters: &'a [VoterSet],
-    /// Which cosignatures count by their time.
+    /// The validity window for cosignature timestamps.
     pub times: TimeRule,
     /// The caller's cache of verified signatures, if it has one.
     pub memory: Option<&'a dyn CosignatureCache>,
@@ -60,7 +60,7 @@ pub struct Trust<'a> {
 pub enum ReadHeight {
     /// The last block of the newest valid checkpoint.
     Latest {
-        /// It must be at least this high: the height of the reader's own write, or 0.
+        /// Minimum acceptable height: that of the reader's own write, or 0.
         min_height: u64,
     },
     /// The block at this height.
@@ -81,78 +81,77 @@ pub struct VerifiedBlock {
 /// Two valid signed checkpoints that are not proved to belong to one history. Kept as evidence.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fork {
-    /// The checkpoint known before.
+    /// The previously known checkpoint.
     pub known: VerifiedCheckpoint,
     /// The new checkpoint, which is valid as well.
     pub offered: VerifiedCheckpoint,
-    /// What is wrong with the consistency path; `None` if the sizes are equal and the roots differ, which no path can
-    /// explain.
+    /// Why the consistency proof failed; `None` if the sizes are equal and the roots differ, which needs no proof.
     pub path_error: Option<PathError>,
 }
 
-/// Why an answer fails verification.
+/// Why a response fails verification.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum VerifyError {
-    /// The answer's bytes are malformed.
-    #[error("malformed answer: {0}")]
+    /// The response cannot be decoded.
+    #[error("malformed response: {0}")]
     Malformed(#[from] DecodeError),
     /// The signed checkpoint is malformed.
     #[error(transparent)]
     Note(#[from] NoteError),
-    #[error("the note is about {offered}, not {expected}")]
+    #[error("checkpoint belongs to log {offered}, expected {expected}")]
     OtherLog { expected: String, offered: String },
-    /// The vault has a log of another epoch: a recovery may have lost blocks. The vault's descriptor contains the
-    /// height from which it applies; the client must accept the new log before it continues reading.
+    /// The vault's log has a different epoch, so a recovery may have lost blocks. The vault's descriptor contains the
+    /// height at which the epoch starts. The client must accept the new log before it continues reading.
     #[error("the vault's log epoch is {offered}, not {expected}: history may have been lost")]
     LogEpoch { expected: u64, offered: u64 },
-    #[error("the known checkpoint is of {known}, not {expected}")]
+    #[error("known checkpoint belongs to log {known}, expected {expected}")]
     KnownOtherLog { expected: String, known: String },
-    #[error("the note does not count: {0}")]
+    #[error("checkpoint is not trusted: {0}")]
     Count(#[from] CountError),
-    /// The signed checkpoint is older than the known one. No contradiction, but no usable answer either.
-    #[error("the note has {offered} blocks, {known} are known")]
+    /// The signed checkpoint is older than the known one. This is not a fork, but the response is unusable.
+    #[error("stale checkpoint: it has {offered} blocks, but {known} are already known")]
     Behind { known: u64, offered: u64 },
-    /// The signed checkpoint does not extend the known one: history was rewritten, there are two versions of it, or the
-    /// path is damaged.
-    #[error("fork: {} offered blocks do not extend the {} known", .0.offered.size, .0.known.size)]
+    /// The signed checkpoint does not extend the known one: the history was rewritten or forked, or the consistency
+    /// proof is corrupt.
+    #[error("fork detected: the received checkpoint of size {} does not extend the known checkpoint of size {}", .0.offered.size, .0.known.size)]
     Fork(Box<Fork>),
-    #[error("no consistency path from size {from_size}")]
+    #[error("missing consistency proof from size {from_size}")]
     ConsistencyMissing { from_size: u64 },
-    /// A consistency path starts at another size than the known one, or is not needed at all.
-    #[error("a consistency path from size {from_size} is not due")]
+    /// A consistency proof does not start at the known size, or was not requested.
+    #[error("unexpected consistency proof from size {from_size}")]
     ConsistencyUnexpected { from_size: u64 },
-    #[error("the header is not in the log: {0}")]
+    #[error("invalid inclusion proof for the block header: {0}")]
     HeaderPath(PathError),
-    #[error("the header is of vault {offered}")]
+    #[error("block header belongs to vault {offered}")]
     OtherVault { offered: String },
-    #[error("the header is of block {offered}, not {wanted}")]
+    #[error("block header has height {offered}, expected {wanted}")]
     OtherHeight { wanted: u64, offered: u64 },
-    #[error("the checkpoint ends at block {offered}, {min_height} is needed")]
+    #[error("checkpoint ends at height {offered}, below the minimum height {min_height}")]
     TooOld { min_height: u64, offered: u64 },
-    #[error("{answered} keys answered, {asked} asked for")]
+    #[error("response has {answered} keys, but {asked} were requested")]
     ItemCount { asked: usize, answered: usize },
-    #[error("proof of key {index}: {error}")]
+    #[error("invalid proof of key {index}: {error}")]
     Key { index: usize, error: ProofError },
     #[error("key {index} is present but has no value")]
     ValueMissing { index: usize },
     #[error("key {index} is absent but has a value")]
     ValueUnexpected { index: usize },
-    #[error("the value of key {index} is not the committed one")]
+    #[error("value of key {index} does not match its committed hash")]
     ValueMismatch { index: usize },
     /// The proof of a list page is invalid, or the page is not the next one.
-    #[error("the list does not hold: {0}")]
+    #[error("invalid list proof: {0}")]
     List(#[from] ListError),
-    #[error("{values} values come with {leaves} new leaves of the list")]
+    #[error("list page has {values} values for {leaves} new leaves")]
     ValueCount { leaves: usize, values: usize },
-    #[error("the transaction is not in the block: {0}")]
+    #[error("invalid inclusion proof for the transaction: {0}")]
     TransactionPath(PathError),
-    #[error("the receipt is about another transaction")]
+    #[error("receipt is for a different transaction")]
     OtherTransaction,
-    #[error("the entity is not bundle {expected}")]
+    #[error("link does not contain trust bundle {expected}")]
     NotTheNextBundle { expected: u64 },
     /// The next bundle lowers the threshold or its floor.
-    #[error("bundle {sequence} asks for fewer signatures than the one before")]
+    #[error("trust bundle {sequence} requires fewer signatures than its predecessor")]
     LoweredRule { sequence: u64 },
 }
 

@@ -8,9 +8,9 @@ use crate::trust::{TimeRule, TrustBundle};
 use crate::verified_read::{ReadRequest, VerifiedRead, VerifiedValue};
 use crate::voter_search::log_origin;
 
-/// Checks that `link` proves the bundle after `bundle`, and returns it. Signature times and the expiry of the old
-/// bundle are not checked: only the last bundle of the chain has to be current. One that requires fewer signatures than
-/// its predecessor is refused.
+/// Verifies that `link` proves the bundle after `bundle`, and returns it. Signature times and the old bundle's expiry
+/// are not checked, because only the last bundle of the chain has to be current. A bundle that requires fewer
+/// signatures than its predecessor is rejected.
 pub fn follow_link(bundle: &TrustBundle, link: &VerifiedRead) -> Result<TrustBundle, VerifyError> {
     let expected = bundle.sequence.saturating_add(1);
     let not_next = VerifyError::NotTheNextBundle { expected };
@@ -27,8 +27,8 @@ pub fn follow_link(bundle: &TrustBundle, link: &VerifiedRead) -> Result<TrustBun
     Ok(next)
 }
 
-/// Checks that the voters of `bundle` signed this answer for an entity of `_system`, at any time, and returns the
-/// entity's value; `None` if they signed that there is none.
+/// Verifies a read of one `_system` entity against the voters of `bundle`, ignoring signature times. Returns the
+/// entity's value, or `None` if it is proved absent.
 pub fn system_entity(
     bundle: &TrustBundle,
     key: &str,

@@ -1,4 +1,6 @@
-//! Checkpoint text: which log, how many blocks, which root. Must never sign or count signatures.
+//! The checkpoint body in the C2SP `tlog-checkpoint` format: origin, log size and root hash.
+//!
+//! Signing is in `note`, and signature thresholds are in `trust`.
 
 use std::fmt;
 
@@ -20,22 +22,22 @@ pub struct Origin {
     pub log_epoch: u64,
 }
 
-/// A state of a log.
+/// The state of a log at one size.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checkpoint {
     /// The log.
     pub origin: Origin,
     /// Number of blocks, including genesis.
     pub size: u64,
-    /// Its root.
+    /// Merkle root of the log.
     pub root: Digest,
 }
 
-/// Why text is not a checkpoint of a vault's log.
+/// Why a checkpoint failed to parse.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum CheckpointError {
-    #[error("a checkpoint has three lines, each ended by a newline")]
+    #[error("a checkpoint must have three newline-terminated lines")]
     Lines,
     #[error("the origin is not of the form <domain>/ns/<n>/vault/<n>/<n>")]
     Origin,
@@ -102,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_round_trips() {
+    fn checkpoint_text_round_trips() {
         let origin = Origin { domain: "a.ledger".into(), vault: VaultRef::new(1, 2), log_epoch: 0 };
         let checkpoint = Checkpoint { origin, size: 10, root: Digest([0xfb; 32]) };
         let text = checkpoint.text();
@@ -114,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn any_other_form_is_refused() {
+    fn checkpoint_rejects_non_canonical_text() {
         let root = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
         let good = format!("a/ns/1/vault/2/3\n4\n{root}\n");
         assert!(Checkpoint::parse(&good).is_ok());

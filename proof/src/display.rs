@@ -1,8 +1,8 @@
 //! Text forms of keys, operations and times, shared by all verifiers.
 //!
-//! Whoever makes a proof chooses its keys, so the forms are unambiguous: two different keys never look the same.
-//! Strings are quoted, and everything but printable ASCII is escaped, which also exposes homoglyphs. The forms are
-//! specified in `docs/specs/crypto.md`, and the Python verifier prints the same.
+//! An attacker who builds a proof chooses its keys, so the forms are unambiguous: two different keys never look the
+//! same. Strings are quoted, and everything but printable ASCII is escaped, which also exposes homoglyphs. The forms
+//! are specified in `docs/specs/crypto.md`, and the Python verifier prints the same.
 
 use std::fmt::Write as _;
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,8 +1,8 @@
-//! Canonical bytes: how they are read, written and hashed. Integers are big-endian, strings have their length before
-//! them, and nothing follows the last field.
+//! The canonical binary encoding and its hash functions. Integers are big-endian, strings are length-prefixed, and
+//! trailing bytes are an error.
 //!
-//! The reader checks every length against its limit and against the remaining bytes before it allocates anything. It
-//! must never accept two encodings of one value.
+//! Every value has exactly one accepted encoding. The reader checks each length against its limit and the remaining
+//! input before it allocates.
 
 use ledger_types::limits::NAME_BYTES_MAX;
 use ledger_types::{Digest, check_name};
@@ -14,11 +14,11 @@ pub use field::Field;
 
 /// Why bytes are not a canonical encoding.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum DecodeError {
-    #[error("the bytes end inside {field}")]
+    #[error("unexpected end of input in {field}")]
     Truncated { field: &'static str },
-    #[error("{count} bytes follow the last field")]
+    #[error("{count} trailing bytes after the last field")]
     TrailingBytes { count: usize },
     #[error("{field} has length {len}, the limit is {max}")]
     TooLong { field: &'static str, len: usize, max: usize },
@@ -42,7 +42,7 @@ impl DecodeError {
         DecodeError::Invalid { field, rule }
     }
 
-    /// A field has a number without a meaning.
+    /// A field has an unknown enum value.
     pub(crate) fn unknown(field: &'static str, value: impl Into<u64>) -> DecodeError {
         DecodeError::UnknownValue { field, value: value.into() }
     }
@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// Passes the first bytes of a file, which must be `magic`; otherwise `field` breaks `rule`.
+    /// Consumes the magic bytes at the start of a file. On a mismatch, the error is built from `field` and `rule`.
     pub fn magic(
         &mut self,
         magic: [u8; 16],
@@ -170,12 +170,12 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(bytes).map_err(|_| DecodeError::NotUtf8 { field })
     }
 
-    /// The name of a domain or a node.
+    /// Reads a cluster domain or a node name.
     pub(crate) fn name(&mut self, field: &'static str) -> Result<String, DecodeError> {
         let name = self.text_u16(field, NAME_BYTES_MAX)?;
         match check_name(field, name) {
             Ok(()) => Ok(name.to_owned()),
-            Err(_) => Err(DecodeError::invalid(field, "may only have a-z, 0-9, '.' and '-'")),
+            Err(_) => Err(DecodeError::invalid(field, "may only contain a-z, 0-9, '.' and '-'")),
         }
     }
 
@@ -185,8 +185,8 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(bytes).map_err(|_| DecodeError::NotUtf8 { field })
     }
 
-    /// A count of items that take at least `item_bytes_min` bytes each. A count above `max`, or above what the
-    /// remaining bytes can hold, is refused, so allocating for it is safe.
+    /// Validates a count of items that take at least `item_bytes_min` bytes each. Rejects a count above `max` or above
+    /// what the remaining input can hold, so allocating for the result is safe.
     pub fn count(
         &self,
         field: &'static str,
@@ -203,8 +203,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads `count` items one by one. `limits` are the most items and the fewest bytes of one, as in
-    /// [`Reader::count`], which checks them first.
+    /// Reads `count` items. `limits` holds the maximum count and the minimum item size, which [`Reader::count`] checks
+    /// first.
     pub fn list<T>(
         &mut self,
         field: &'static str,
@@ -231,7 +231,7 @@ impl<'a> Reader<'a> {
         self.list(field, count, (max, Digest::LEN), |reader| reader.digest(field))
     }
 
-    /// Ends the reading; trailing bytes are an error.
+    /// Finishes decoding. Fails if there are trailing bytes.
     pub fn finish(self) -> Result<(), DecodeError> {
         match self.rest.len() {
             0 => Ok(()),
@@ -322,8 +322,8 @@ impl<'a> Writer<'a> {
 
 /// The three hash domains and plain SHA-256. Every digest of the ledger is computed here.
 ///
-/// Must never gain a fourth domain: a leaf cannot pass for an inner node because each kind of input starts with its own
-/// byte.
+/// Each domain prefixes its input with a distinct byte, so a leaf cannot be confused with an inner node. The set of
+/// domains is fixed.
 pub mod hash {
     use ledger_types::Digest;
 
@@ -389,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_round_trip_and_nothing_may_follow() {
+    fn reader_round_trips_fields_and_rejects_trailing_bytes() {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes);
         writer.u16(0x0102);
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_checked_before_anything_is_taken() {
+    fn reader_checks_lengths_before_reading() {
         let huge = [0xff; 8];
         let too_long = DecodeError::TooLong { field: "f", len: 0xffff, max: 16 };
         assert_eq!(Reader::new(&huge).bytes_u16("f", 16), Err(too_long.clone()));
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn an_encoding_of_another_version_is_refused() {
+    fn reader_rejects_unknown_version() {
         let rest = Reader::versioned(&[1, 7], 1, "v").and_then(|mut reader| reader.u8("a"));
         assert_eq!(rest, Ok(7));
         let refused = |bytes| Reader::versioned(bytes, 1, "v").err();
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_read_only_if_its_count_can_be_true() {
+    fn reader_rejects_impossible_list_count() {
         let read = |count, max| {
             Reader::new(&[0, 1, 0, 2]).list("l", count, (max, 2), |reader| reader.u16("item"))
         };
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn domains_are_the_documented_bytes() {
+    fn hash_domains_match_specification() {
         use super::hash::{branch, empty_root, leaf, node, plain, state_leaf};
         let (left, right) = (plain(b"l"), plain(b"r"));
         let joined = [&left.0[..], &right.0[..]].concat();

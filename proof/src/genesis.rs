@@ -1,7 +1,6 @@
-//! The genesis that the founding nodes agree on at bootstrap, and its canonical bytes.
+//! The genesis record that the initial members agree on at bootstrap: its encoding and validation.
 //!
-//! Owns the format and every rule for a valid genesis. Must never accept two encodings of one genesis: founders compare
-//! them byte by byte.
+//! The encoding is canonical, because the initial members compare genesis records byte by byte.
 //!
 //! Version 1: `version u8 ‖ cluster id 16 ‖ founded_at_ns u64 ‖ domain (u16 len) ‖ founder count u8 ‖
 //! founders`, founders strictly ascending by name, each `name (u16 len) ‖ store id 16 ‖ public key 32 ‖ address (u16
@@ -13,27 +12,27 @@ use ledger_types::{ClusterId, NodeId, ReplicaId, StoreId, check_name};
 use crate::encoding::{DecodeError, Reader, Writer};
 use crate::system_entity::ADDRESS_BYTES_MAX;
 
-/// Most founders of a cluster.
+/// Maximum number of initial members.
 pub const FOUNDERS_MAX: usize = 7;
-/// Longest encoding of a genesis in bytes.
+/// Maximum size of an encoded genesis in bytes.
 pub const PROMISE_BYTES_MAX: usize = 8 * 1024;
 
 const VERSION: u8 = 1;
-/// Bytes of the smallest founder: one character each of name and address, no zone.
+/// Minimum encoded size of an initial member: a one-byte name and address, and no zone.
 const FOUNDER_BYTES_MIN: usize = 2 + 1 + 16 + 32 + 2 + 1 + 2;
 
-/// A node that takes part, or may take part, in the bootstrap of the cluster.
+/// An initial member of the cluster, or a candidate during bootstrap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Founder {
-    /// Its configured name.
+    /// Configured node name.
     pub name: String,
-    /// Its data directory.
+    /// ID of its data directory.
     pub store: StoreId,
-    /// The public half of its Ed25519 key.
+    /// Ed25519 public key.
     pub public_key: [u8; 32],
-    /// Its address, host:port.
+    /// Node address, `host:port`.
     pub address: String,
-    /// Its failure zone; empty if none is configured.
+    /// Failure zone; empty if none is configured.
     pub zone: String,
 }
 
@@ -57,7 +56,7 @@ pub fn is_address(text: &str) -> bool {
     !text.is_empty() && text.len() <= ADDRESS_BYTES_MAX && printable
 }
 
-/// The genesis of a cluster: every founder makes it durable before any of them acts on it.
+/// The genesis of a cluster. Every initial member persists it before any of them acts on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GenesisPromise {
     cluster: ClusterId,
@@ -67,8 +66,8 @@ pub struct GenesisPromise {
 }
 
 impl GenesisPromise {
-    /// Creates a genesis. Errors if a field is invalid, or if the founders are none, too many, not strictly ascending
-    /// by name, or share a store or key.
+    /// Creates a genesis. Fails if a field is invalid, or if the initial members are empty, too many, not strictly
+    /// ascending by name, or share a store ID or key.
     pub fn new(
         cluster: ClusterId,
         domain: String,
@@ -95,23 +94,23 @@ impl GenesisPromise {
         self.founded_at_ns
     }
 
-    /// The founders, ascending by name. The founder at index `i` has node ID and replica ID `i + 1`.
+    /// The initial members, ascending by name. The one at index `i` has node ID and replica ID `i + 1`.
     pub fn founders(&self) -> &[Founder] {
         &self.founders
     }
 
-    /// The founder that created the genesis, and the only one that may get it adopted.
+    /// The initial member that created the genesis, and the only one that may drive its adoption.
     pub fn proposer(&self) -> &Founder {
         &self.founders[0]
     }
 
-    /// The node ID of the founder with this store; `None` if it is no founder.
+    /// The node ID of the initial member with this store; `None` if there is none.
     pub fn node_of(&self, store: StoreId) -> Option<NodeId> {
         let place = self.founders.iter().position(|founder| founder.store == store)?;
         Some(NodeId(place as u64 + 1))
     }
 
-    /// Every founder with its node ID and the ID of its `_system` replica.
+    /// Every initial member with its node ID and the ID of its `_system` replica.
     pub fn numbered(&self) -> impl Iterator<Item = (NodeId, ReplicaId, &Founder)> {
         let number = |(place, founder)| {
             let number = place as u64 + 1;
@@ -190,7 +189,7 @@ impl GenesisPromise {
 }
 
 fn name(field: &'static str, text: &str) -> Result<(), DecodeError> {
-    check_name(field, text).map_err(|_| DecodeError::invalid(field, "breaks the rule of names"))
+    check_name(field, text).map_err(|_| DecodeError::invalid(field, "is not a valid name"))
 }
 
 #[cfg(test)]
@@ -217,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_bytes() {
+    fn genesis_matches_golden_bytes() {
         let mut expected = String::from("01");
         expected += &"c1".repeat(16);
         expected += "0000000000000102";
@@ -236,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_and_every_addition_is_refused() {
+    fn genesis_rejects_truncation_trailing_bytes_and_unknown_version() {
         let bytes = two().encode();
         for end in 0..bytes.len() {
             assert!(GenesisPromise::decode(&bytes[..end]).is_err(), "cut at {end}");
@@ -251,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_are_distinct_and_in_order() {
+    fn genesis_requires_distinct_sorted_members() {
         let make = |founders| GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, founders);
         assert!(make(vec![]).is_err());
         assert!(make(vec![founder("b", 1), founder("a", 2)]).is_err());
@@ -271,7 +270,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         #[test]
-        fn what_decodes_is_canonical(
+        fn genesis_encoding_is_canonical(
             place in any::<prop::sample::Index>(),
             byte in any::<u8>(),
             noise in prop::collection::vec(any::<u8>(), 0..200),
@@ -288,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_genesis_round_trips_and_one_founder_more_is_refused() {
+    fn genesis_round_trips_at_maximum_size_and_rejects_extra_member() {
         let long = |place: u8| Founder {
             name: format!("{place}{}", "n".repeat(NAME_BYTES_MAX - 1)),
             address: "a".repeat(ADDRESS_BYTES_MAX),

@@ -1,9 +1,8 @@
-//! Key proofs in ICS23 format, for verifiers that do not know this ledger.
+//! Exports key proofs in the Cosmos ICS23 format, for generic verifiers.
 //!
-//! Owns the conversion and the bytes, which are the protobuf messages `cosmos.ics23.v1`: a state key is the ICS23 key,
-//! its record the ICS23 value. Must never decide what this ledger's own clients accept: ICS23 does not compare the
-//! sides of a path with the bits of the key, so under a maliciously built root it accepts two records for one key,
-//! which [`KeyProof::verify`] refuses.
+//! The output is `cosmos.ics23.v1` protobuf messages, in which the ICS23 key is the state key and the ICS23 value is
+//! its record. Ledger's own clients must not rely on it: ICS23 does not compare the sides of a path with the bits of
+//! the key, so under a maliciously built root it accepts two records for one key. [`KeyProof::verify`] rejects that.
 
 use ledger_types::Digest;
 

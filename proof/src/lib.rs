@@ -1,8 +1,9 @@
-//! Everything that a verifier needs and a replica hashes: canonical bytes, trees, proofs, signed notes.
+//! Canonical encodings, Merkle trees, proofs and signed checkpoints: everything that a replica hashes and a verifier
+//! checks.
 //!
-//! Owns the byte formats of `docs/specs/crypto.md`. Must never do I/O, read a clock or draw random numbers: stored
-//! nodes come through traits, the time and all trust come from the caller. Replicas, the SDK, the command line and
-//! auditors share this code.
+//! This crate implements the formats of `docs/specs/crypto.md` and is shared by replicas, the SDK, the CLI and
+//! auditors. It does no I/O and uses no clock or randomness: stored nodes are read through traits, and the caller
+//! supplies the time and the trust inputs.
 
 pub mod block_log;
 pub mod block_proof;

@@ -1,6 +1,7 @@
-//! What a signer must remember so that it never signs two histories, and the rule for signing.
+//! Double-sign protection: the state that a signer persists so that it never signs two conflicting histories, like the
+//! last sign state of a Tendermint validator.
 //!
-//! Pure: the caller must make the record durable before it releases the signature.
+//! This module does no I/O. The caller must make the record durable before it releases the signature.
 
 use ledger_types::Digest;
 
@@ -107,10 +108,10 @@ mod tests {
     }
 
     #[test]
-    fn a_signer_never_goes_back_nor_signs_two_histories() {
+    fn signer_rejects_rollback_and_fork() {
         let record = LastSignState::of(&checkpoint(5, 1));
         let unasked =
-            |_: u64, _: &Digest| -> Result<bool, ReadFault> { panic!("the log need not be asked") };
+            |_: u64, _: &Digest| -> Result<bool, ReadFault> { panic!("the log must not be read") };
         let decide = |size, root| may_sign(Some(&record), &checkpoint(size, root), unasked);
         assert_eq!(decide(4, 9), Ok(Decision::Wait));
         assert_eq!(decide(5, 1), Ok(Decision::Sign));
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn records_round_trip() {
+    fn sign_state_round_trips() {
         let record = LastSignState::of(&checkpoint(5, 1));
         let bytes = record.encode();
         assert_eq!(LastSignState::decode(&bytes), Ok(record));

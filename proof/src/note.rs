@@ -1,6 +1,8 @@
-//! Signed notes in the C2SP formats: parsing, Ed25519 signatures by a log, timestamped cosignatures.
+//! Signed notes in the C2SP `signed-note` and `tlog-cosignature` formats: parsing, Ed25519 log signatures, and
+//! timestamped cosignatures.
 //!
-//! The only module that signs. It determines which known keys signed; `trust` decides whether that is enough.
+//! All signing happens in this module. It determines which known keys signed a note; `trust` decides whether they meet
+//! the threshold.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,16 +12,16 @@ use thiserror::Error;
 use crate::checkpoint::{Checkpoint, CheckpointError};
 use crate::hash;
 
-/// Longest note in bytes.
+/// Maximum size of a note in bytes.
 pub const NOTE_BYTES_MAX: usize = 16 * 1024;
-/// Most signature lines of a note.
+/// Maximum signature lines per note.
 pub const NOTE_SIGNATURES_MAX: usize = 16;
 /// Kind of a signature by the log itself.
 const KIND_LOG: u8 = 0x01;
 const KIND_COSIGNATURE: u8 = 0x04;
 /// The start of a signature line.
 const LINE_START: &str = "\u{2014} ";
-/// The start of every statement that nodes sign for each other.
+/// Domain separator for statements that nodes sign for each other.
 const STATEMENT_START: &[u8] = b"\0ledger node statement v1\0";
 const KEY_ID_LEN: usize = 4;
 const TIME_LEN: usize = 8;
@@ -54,8 +56,8 @@ pub struct KnownSigner {
 }
 
 impl KnownSigner {
-    /// The signature line for a cosignature that arrived without its note, if this signer made it for the checkpoint at
-    /// `time` (Unix seconds); `None` if it did not.
+    /// Verifies a detached cosignature of `checkpoint` at `time` (Unix seconds) and returns its signature line; `None`
+    /// if it is not this signer's.
     pub fn cosignature_line(
         &self,
         checkpoint: &Checkpoint,
@@ -79,30 +81,30 @@ impl KnownSigner {
 pub struct Cosignature {
     /// The key.
     pub public_key: [u8; 32],
-    /// When it signed, Unix seconds.
+    /// Signing time in Unix seconds.
     pub time: u64,
 }
 
-/// Why bytes are not a note, or the whole note is refused.
+/// Why a signed note is malformed or invalid.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum NoteError {
-    #[error("the note has {len} bytes, the limit is {NOTE_BYTES_MAX}")]
+    #[error("signed checkpoint has {len} bytes, the limit is {NOTE_BYTES_MAX}")]
     TooLong { len: usize },
-    #[error("the note is not text without control characters")]
+    #[error("signed checkpoint must be UTF-8 text without control characters")]
     NotText,
-    #[error("the note is not text, an empty line and signature lines, each ended by a newline")]
+    #[error("signed checkpoint must consist of a body, an empty line and newline-terminated signature lines")]
     Form,
-    #[error("the note has over {NOTE_SIGNATURES_MAX} signatures")]
+    #[error("signed checkpoint has more than {NOTE_SIGNATURES_MAX} signatures")]
     TooManySignatures,
     #[error("signature line {line} is malformed")]
     Line {
         /// Its line number, from 1.
         line: usize,
     },
-    #[error("the signature of the known key {name} is bad")]
+    #[error("invalid signature from known key {name}")]
     BadSignature { name: String },
-    #[error("the note's text is no checkpoint: {0}")]
+    #[error("malformed checkpoint body: {0}")]
     Checkpoint(#[from] CheckpointError),
 }
 
@@ -208,17 +210,17 @@ impl SignedNote {
     }
 }
 
-/// A client's cache of checked notes: signatures are by far the most expensive part of a proof, and many answers carry
-/// the same note. Whether a cosignature is recent enough is never cached.
+/// A client's cache of verified notes. Signatures are by far the most expensive part of a proof, and many responses
+/// carry the same note. Whether a cosignature is recent enough is never cached.
 pub trait CosignatureCache: Sync {
     /// The cached valid cosignatures for an equal note and equal keys: the result depends on both, and on nothing else.
     fn recall(&self, note: &SignedNote, known: &[KnownSigner]) -> Option<Vec<Cosignature>>;
 
-    /// Caches the valid cosignatures of a note that was not refused.
+    /// Caches the valid cosignatures of a note that passed verification.
     fn keep(&self, note: &SignedNote, known: &[KnownSigner], valid: &[Cosignature]);
 }
 
-/// A node's signing key. Its secret half exists only in memory and in the key file.
+/// A node's signing key. The private key exists only in memory and in the key file.
 #[derive(Clone)]
 pub struct NodeKey {
     key: SigningKey,
@@ -230,12 +232,12 @@ impl NodeKey {
         NodeKey { key: SigningKey::from_bytes(seed) }
     }
 
-    /// The public half, which is listed in `_system`.
+    /// The public key, which is listed in `_system`.
     pub fn public_key(&self) -> [u8; 32] {
         self.key.verifying_key().to_bytes()
     }
 
-    /// Signs as the log: the signature line of the answering replica.
+    /// Signs as the log, producing the signature line of the responding replica.
     pub fn sign_log(&self, checkpoint: &Checkpoint) -> NoteSignature {
         let name = checkpoint.origin.to_string();
         let signature = self.key.sign(checkpoint.text().as_bytes()).to_bytes().to_vec();
@@ -253,7 +255,8 @@ impl NodeKey {
         NoteSignature { key_id, name, signature }
     }
 
-    /// Signs a statement to another node. It can never pass for a note: notes contain no control characters.
+    /// Signs a statement for another node. It cannot be mistaken for a note, because notes contain no control
+    /// characters.
     pub fn sign_statement(&self, statement: &[u8]) -> [u8; 64] {
         self.key.sign(&[STATEMENT_START, statement].concat()).to_bytes()
     }
@@ -319,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_made_of_a_cosignature_only_if_it_holds() {
+    fn cosignature_line_requires_valid_signature() {
         let checkpoint = checkpoint();
         let (key, known) = signer(1, "n1");
         let line = key.cosign(&checkpoint, "n1", 100);
@@ -335,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_signature_of_a_known_key_refuses_the_note() {
+    fn note_with_invalid_known_signature_is_rejected() {
         let checkpoint = checkpoint();
         let (first, known_first) = signer(1, "n1");
         let (second, known_second) = signer(2, "n2");
@@ -362,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_is_signed_by_one_key_and_is_no_note() {
+    fn statement_signature_is_bound_to_key_and_domain() {
         let (key, known) = signer(1, "n1");
         let signature = key.sign_statement(b"here");
         assert!(is_statement_signed(&known.public_key, b"here", &signature));
@@ -374,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_notes_are_refused() {
+    fn note_parser_rejects_malformed_input() {
         let (key, _) = signer(1, "n1");
         let checkpoint = checkpoint();
         let note = SignedNote::new(&checkpoint, vec![key.cosign(&checkpoint, "n1", 1)]).encode();

@@ -1,8 +1,8 @@
 //! The query that a proof answers.
 //!
-//! A result means nothing without it: the proof of any empty list is valid, so only the query says whose access it
-//! denies. A [`Query`] holds the inputs of the verification, and its text is decoded from those bytes. A saved proof may
-//! contain any prefix, including one that no client would request.
+//! A result is meaningless without its query: any empty list has a valid proof, so only the query identifies whose
+//! access it denies. A [`Query`] holds the inputs of the verification, and its text is decoded from those bytes. A
+//! saved proof may contain any prefix, including one that no client would request.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use ledger_types::StateKey;
 
 use crate::display::{self, quoted};
 
-/// What a verified result is the answer to. `Display` gives it in words, safe to print.
+/// The query that a verified result answers. `Display` gives a human-readable form that is safe to print.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Query {
     /// The presence and value of these keys. Without keys, the block header alone.

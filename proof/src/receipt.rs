@@ -32,9 +32,9 @@ pub struct Receipt {
 /// Which transaction of a block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TransactionChoice {
-    /// The one with this ID, which the answer to a write contains.
+    /// By transaction ID, as returned in the write response.
     Id(TxId),
-    /// The one at this index, from 0.
+    /// By index in the block, from 0.
     Index(u32),
 }
 
@@ -43,7 +43,7 @@ pub enum TransactionChoice {
 pub struct ReceiptRequest<'a> {
     /// The vault's log.
     pub origin: &'a Origin,
-    /// The block height in the answer to the write.
+    /// The block height from the write response.
     pub height: u64,
     /// The transaction.
     pub transaction: TransactionChoice,

@@ -1,4 +1,4 @@
-//! Checks of RFC 9162 inclusion and consistency paths, exactly as in sections 2.1.3.2 and 2.1.4.2.
+//! Verification of Merkle inclusion and consistency proofs, as in RFC 9162 sections 2.1.3.2 and 2.1.4.2.
 //!
 //! Index and size always come from the caller or from an authenticated header, never from the proof.
 
@@ -12,19 +12,19 @@ pub const PATH_LEN_MAX: usize = 65;
 
 /// Why a path is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum PathError {
-    #[error("index {index} is outside a tree of {size}")]
+    #[error("index {index} is out of range for tree size {size}")]
     IndexOutside { index: u64, size: u64 },
-    #[error("an old size of {old} is above the new size {new}")]
+    #[error("old tree size {old} exceeds new tree size {new}")]
     SizeShrinks { old: u64, new: u64 },
-    #[error("the path is too short")]
+    #[error("Merkle path is too short")]
     TooShort,
-    #[error("the path is too long")]
+    #[error("Merkle path is too long")]
     TooLong,
-    #[error("the path leads to another root")]
+    #[error("computed root does not match the expected root")]
     WrongRoot,
-    #[error("the path does not start from the old root")]
+    #[error("computed old root does not match the known root")]
     WrongOldRoot,
 }
 

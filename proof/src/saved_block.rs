@@ -1,7 +1,6 @@
-//! A whole block outside of its cluster: its header and its transactions, as they are hashed.
+//! The format in which snapshots store blocks and restores send them: the canonical header and transactions.
 //!
-//! Owns the form in which snapshots hold blocks and restores send them. Must never accept transactions that the header
-//! does not commit to.
+//! Decoding verifies that the header commits to the transactions.
 //!
 //! `header 200 ‖ count u32 ‖ transactions, each: length u32 ‖ canonical bytes`.
 
@@ -11,9 +10,9 @@ use crate::block_log::{BlockHeader, HEADER_LEN};
 use crate::encoding::{DecodeError, Reader, Writer};
 use crate::transaction::{AppliedOperation, Transaction, tx_leaf, tx_root};
 
-/// Most transactions of a block that are read.
+/// Maximum transactions per decoded block.
 const TRANSACTIONS_MAX: usize = 65_536;
-/// Largest transaction that is read, in bytes. A request, from which one comes, is limited to half of that.
+/// Maximum size of a decoded transaction in bytes: twice the request size limit.
 const TRANSACTION_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Bytes of the smallest transaction with its length: no client, no actor, one operation.
 const TRANSACTION_BYTES_MIN: usize = 4 + 44;
@@ -35,8 +34,8 @@ impl SavedBlock {
         write_saved_block(out, &self.header.encode(), &transactions);
     }
 
-    /// Reads a block. Errors: other transactions than those that the header commits to, none where there must be one, an
-    /// operation that no replica can have applied.
+    /// Decodes a block. Fails if the transactions do not match the header, are missing, or contain an operation that no
+    /// replica can have applied.
     pub fn read(reader: &mut Reader<'_>) -> Result<SavedBlock, DecodeError> {
         let field = "block transactions";
         let header = BlockHeader::decode(reader.take("block header", HEADER_LEN)?)?;
@@ -49,7 +48,7 @@ impl SavedBlock {
             Transaction::decode(bytes)
         })?;
         if (tx_root(&leaves), Ok(header.tx_count)) != (header.tx_root, u32::try_from(count)) {
-            return Err(DecodeError::invalid(field, "are not those that the header commits to"));
+            return Err(DecodeError::invalid(field, "do not match the header's transaction root and count"));
         }
         let block = SavedBlock { header, transactions };
         match block.broken_rule() {
@@ -58,17 +57,17 @@ impl SavedBlock {
         }
     }
 
-    /// Why no replica can have made a block of this form.
+    /// The violated rule, if no replica can have produced this block.
     fn broken_rule(&self) -> Option<&'static str> {
         let SavedBlock { header, transactions } = self;
         let operations = || transactions.iter().flat_map(|transaction| &transaction.operations);
         let recoveries =
             operations().filter(|one| matches!(one, AppliedOperation::Recovery(_))).count();
         let rules = [
-            ((header.height == 0) == transactions.is_empty(), "are missing, or in block 0"),
-            (transactions.iter().all(|one| !one.operations.is_empty()), "have no operation"),
-            (recoveries == usize::from(header.is_recovery()), "have a recovery that is not marked"),
-            (recoveries == 0 || operations().count() == 1, "have something beside a recovery"),
+            ((header.height == 0) == transactions.is_empty(), "must be absent in block 0 and present in all other blocks"),
+            (transactions.iter().all(|one| !one.operations.is_empty()), "include one without operations"),
+            (recoveries == usize::from(header.is_recovery()), "do not match the header's recovery flag"),
+            (recoveries == 0 || operations().count() == 1, "combine a recovery with other operations"),
             (operations().all(fits_state_key), "have a relationship that is too long"),
         ];
         rules.into_iter().find(|(holds, _)| !holds).map(|(_, rule)| rule)
@@ -87,7 +86,7 @@ fn fits_state_key(applied: &AppliedOperation) -> bool {
     }
 }
 
-/// Appends a block whose parts are canonical bytes already. Nothing is checked: whoever reads it does that.
+/// Appends a block from already encoded parts. Nothing is validated until the block is decoded.
 pub fn write_saved_block(out: &mut Vec<u8>, header: &[u8], transactions: &[Vec<u8>]) {
     let mut writer = Writer::new(out);
     writer.raw(header);
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_read_back_and_every_flipped_bit_of_a_transaction_is_refused() {
+    fn saved_block_round_trips_and_detects_bit_flips() {
         let delete = operation(Operation::DeleteEntity { key: "k".to_owned() });
         let blocks = [
             block(0, 0, Vec::new()),
@@ -178,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_replica_makes_is_refused() {
+    fn saved_block_rejects_impossible_blocks() {
         let delete = || operation(Operation::DeleteEntity { key: "k".to_owned() });
         let long = "x".repeat(1000);
         let (resource, relation, subject) = (long.clone(), "r".repeat(100), long);

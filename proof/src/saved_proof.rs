@@ -1,10 +1,10 @@
-//! A proof in a file: the answer itself, preceded by the reads of `_system` that show whose signatures count for it.
-//! With a trust bundle it can be verified anywhere, without a network.
+//! Self-contained proof files: a response, preceded by the `_system` reads that establish its trusted signers. Given a
+//! trust bundle, a file can be verified offline.
 //!
 //! A read of the newest state: `"saved-proof/v1\0\0" ‖ u8 steps ‖ each: step`. Steps before the last are reads of
 //! `_system`: the vault's entity, its shard's, its voters'. A read of `_system` itself is a single step. Everything
 //! else: `"saved-proof/v2\0\0" ‖ u8 steps of _system ‖ each: step ‖ u8 kind ‖
-//! answer`, see [`Subject`]. Step: `namespace u64 ‖ vault u64 ‖ u16 keys ‖ each u16 len ‖ key ‖ u32 len ‖ verified
+//! response`, see [`Subject`]. Step: `namespace u64 ‖ vault u64 ‖ u16 keys ‖ each u16 len ‖ key ‖ u32 len ‖ verified
 //! read`.
 
 use ledger_types::limits::{KEYS_PER_READ_MAX, STATE_KEY_BYTES_MAX};
@@ -23,9 +23,9 @@ use crate::voter_search::{VoterSearch, log_origin};
 
 /// First bytes of a file with a read of the newest state.
 const MAGIC: [u8; 16] = *b"saved-proof/v1\0\0";
-/// First bytes of a file with another answer.
+/// Magic bytes of a file with any other kind of response.
 const MAGIC_2: [u8; 16] = *b"saved-proof/v2\0\0";
-/// Most steps in a proof about a vault: its entity, its shard's, its voters', the read.
+/// Maximum steps in a proof: the vault entity, the shard entity, the voter entities, and the read itself.
 const STEPS_MAX: usize = 4;
 /// Smallest size of a step in bytes.
 const STEP_BYTES_MIN: usize = 22;
@@ -33,12 +33,12 @@ const STEP_BYTES_MIN: usize = 22;
 const READ_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Largest receipt in bytes: the largest transaction plus overhead.
 const RECEIPT_BYTES_MAX: usize = 17 * 1024 * 1024;
-/// Most pages of a list in a file.
+/// Maximum pages of a list in a file.
 const PAGES_MAX: usize = 65_536;
 /// Smallest size of a page in bytes: its length prefix.
 const PAGE_BYTES_MIN: usize = 4;
 
-/// The kinds of answers in a v2 file.
+/// The kinds of response in a v2 file.
 const KIND_RECEIPT: u8 = 1;
 const KIND_AT_HEIGHT: u8 = 2;
 const KIND_LIST: u8 = 3;
@@ -46,14 +46,14 @@ const KIND_LIST: u8 = 3;
 const BY_ID: u8 = 1;
 const BY_INDEX: u8 = 2;
 
-/// Why a saved proof does not hold, or why entities of `_system` do not say who votes.
+/// Why a saved proof is invalid, or why the `_system` entities do not identify the voters.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum SavedProofError {
     /// A proof, a signature or a trust rule is invalid.
     #[error(transparent)]
     Refused(#[from] VerifyError),
-    #[error("the directory's entity {key} is unusable: {what}")]
+    #[error("invalid metadata entity {key}: {what}")]
     Directory { key: String, what: String },
     #[error("malformed saved proof: {0}")]
     Malformed(#[from] DecodeError),
@@ -61,18 +61,18 @@ pub enum SavedProofError {
     Incomplete(&'static str),
 }
 
-/// One proved read: the request and the answer. Without keys it proves the vault's newest block alone.
+/// One verified read: the request and the response. Without keys, it proves only the vault's newest block.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Step {
     pub vault: VaultRef,
     pub keys: Vec<StateKey>,
     pub read: VerifiedRead,
 }
 
-/// A receipt: the request and the answer.
+/// A receipt: the request and the response.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct ReceiptStep {
     pub vault: VaultRef,
     /// Height of the transaction's block.
@@ -90,7 +90,7 @@ pub struct ListStep {
     pub at_height: Option<u64>,
     /// The common prefix of all state keys of the list.
     pub prefix: Vec<u8>,
-    /// The first answer.
+    /// The first page, with its block proof.
     pub first: VerifiedList,
     /// The pages after the first.
     pub pages: Vec<ListPage>,
@@ -106,22 +106,22 @@ pub enum Subject {
     Receipt(ReceiptStep),
     /// Kind 2: `height u64 ‖ step`.
     AtHeight(u64, Step),
-    /// Kind 3: `namespace u64 ‖ vault u64 ‖ flag, if 1: height u64 ‖ u16 len ‖ prefix ‖ u32 len ‖ first answer
+    /// Kind 3: `namespace u64 ‖ vault u64 ‖ flag, if 1: height u64 ‖ u16 len ‖ prefix ‖ u32 len ‖ first page
     /// ‖ u32 pages ‖ each u32 len ‖ page`.
     List(ListStep),
 }
 
-/// An answer with everything needed to verify it later.
+/// A response with everything needed to verify it offline.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SavedProof {
-    /// The reads of `_system`; empty if the answer is about `_system` itself.
+    /// The reads of `_system`; empty if the subject is `_system` itself.
     directory: Vec<Step>,
     subject: Subject,
 }
 
 /// The verified content of a saved proof.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub enum VerifiedProof {
     Values(VerifiedValues),
     Transaction(Box<VerifiedTransaction>),
@@ -130,7 +130,7 @@ pub enum VerifiedProof {
 
 /// Values of keys, present or absent.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct VerifiedValues {
     pub vault: VaultRef,
     pub keys: Vec<StateKey>,
@@ -187,8 +187,8 @@ impl VerifiedItems {
 }
 
 impl VerifiedProof {
-    /// The query that the proof answers. The file chooses it, so the caller must compare it with its own question, or
-    /// show it with the result.
+    /// The query that the proof answers. The file determines it, so the caller must compare it with the intended query
+    /// or display it with the result.
     pub fn query(&self) -> Query {
         match self {
             VerifiedProof::Values(values) => values.query(),
@@ -216,8 +216,8 @@ impl VerifiedProof {
 }
 
 impl SavedProof {
-    /// A proof of this answer. Leaves out consistency proofs from earlier checkpoints: a verifier that has only the
-    /// file does not have those checkpoints.
+    /// Builds a proof file. Consistency proofs are omitted, because an offline verifier does not have the earlier
+    /// checkpoints.
     pub fn new(mut directory: Vec<Step>, mut subject: Subject) -> SavedProof {
         for step in &mut directory {
             step.read.block.consistency = None;
@@ -245,7 +245,7 @@ impl SavedProof {
         let mut search = VoterSearch::new(bundle, vault);
         for step in &self.directory {
             if step.vault != VaultRef::SYSTEM || step.keys != search.keys() {
-                let what = "a step asks for something else than the next one needs";
+                let what = "a metadata step does not read the expected keys";
                 return Err(SavedProofError::Incomplete(what));
             }
             let answer = step.check(&system_log, LATEST, &trust)?;
@@ -253,7 +253,7 @@ impl SavedProof {
             search = next.ok_or(SavedProofError::Incomplete("the vault is proved absent"))?;
         }
         let VoterSearch::Found { log_epoch, voters } = search else {
-            return Err(SavedProofError::Incomplete("it has another number of steps"));
+            return Err(SavedProofError::Incomplete("wrong number of metadata steps"));
         };
         let origin = log_origin(bundle, vault, log_epoch);
         self.subject.check(&origin, &Trust { bundle, voters: &voters, times, memory: None })
@@ -385,7 +385,7 @@ impl Step {
         let count = usize::from(reader.u16("keys")?);
         let keys = reader.list("keys", count, (KEYS_PER_READ_MAX, 2), |reader| {
             let key = StateKey::from_bytes(reader.bytes_u16("key", STATE_KEY_BYTES_MAX)?);
-            key.ok_or(DecodeError::invalid("key", "is no state key"))
+            key.ok_or(DecodeError::invalid("key", "is not a valid state key"))
         })?;
         let read = VerifiedRead::decode(reader.bytes_u32("verified read", READ_BYTES_MAX)?)?;
         Ok(Step { vault, keys, read })

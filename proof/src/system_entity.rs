@@ -1,7 +1,7 @@
-//! Entities of `_system` that other components and verifiers read: exact keys and value bytes.
+//! Keys and value encodings of the `_system` entities that other components and verifiers read.
 //!
-//! Every value starts with the version of its own kind. Must never contain anything but names, numbers and bytes: other
-//! modules decide what they mean for placement or trust.
+//! Every value starts with the version of its kind. This module defines only formats; placement and trust logic live
+//! elsewhere.
 
 use ledger_types::limits::NAME_BYTES_MAX;
 use ledger_types::{
@@ -18,7 +18,7 @@ pub use access::{CLOSED_KEY, ClosedEntity, GRANT_PREFIX, GrantEntity, grant_key,
 const VERSION: u8 = 1;
 /// Longest network address in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 256;
-/// Most replicas that a shard entity lists.
+/// Maximum replicas that a shard entity lists.
 pub const REPLICAS_MAX: usize = 64;
 /// Bytes of one listed replica.
 const REPLICA_LEN: usize = 18;
@@ -148,11 +148,11 @@ macro_rules! coded_enum {
 coded_enum!(
     /// The membership state of a node.
     NodeState, "node state", {
-        /// It serves and may get new replicas.
+        /// The node serves requests and may receive new replicas.
         Active = 1,
-        /// It serves, but its replicas are being moved away.
+        /// The node serves requests, but its replicas are being moved away.
         Draining = 2,
-        /// It left for good; its key is no longer valid.
+        /// The node was permanently removed; its key is no longer valid.
         Removed = 3,
     }
 );
@@ -160,9 +160,9 @@ coded_enum!(
 coded_enum!(
     /// The role of a replica in its shard.
     ReplicaRole, "replica role", {
-        /// It votes.
+        /// A voting member.
         Voter = 1,
-        /// It only follows the log.
+        /// Replicates the log without voting.
         Learner = 2,
     }
 );
@@ -172,7 +172,7 @@ coded_enum!(
     VaultState, "vault state", {
         /// Its genesis block is being created.
         Creating = 1,
-        /// It is in use.
+        /// The vault is in use.
         Active = 2,
         /// Its data is being removed.
         Deleting = 3,
@@ -184,7 +184,7 @@ coded_enum!(
 coded_enum!(
     /// The lifecycle state of a namespace.
     NamespaceState, "namespace state", {
-        /// It is in use.
+        /// The namespace is in use.
         Active = 1,
         /// Its vaults are being removed.
         Deleting = 2,
@@ -196,9 +196,9 @@ coded_enum!(
 coded_enum!(
     /// Which blocks of a vault keep their bodies.
     RetentionMode, "retention mode", {
-        /// All of them.
+        /// All blocks.
         KeepAll = 1,
-        /// The last `blocks`.
+        /// The last `retention_blocks` blocks.
         KeepBlocks = 2,
     }
 );
@@ -206,7 +206,7 @@ coded_enum!(
 /// The cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterEntity {
-    /// Its ID, drawn at bootstrap.
+    /// Cluster ID, generated at bootstrap.
     pub id: ClusterId,
     /// The domain that origins and signer names start with.
     pub domain: String,
@@ -235,9 +235,9 @@ impl SystemEntity for ClusterEntity {
 /// A node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeEntity {
-    /// Its number.
+    /// Node ID.
     pub id: NodeId,
-    /// Its name, the last part of its signer name.
+    /// Node name, the last part of its signer name.
     pub name: String,
     /// The store it registered with.
     pub store_id: StoreId,
@@ -279,7 +279,7 @@ impl SystemEntity for NodeEntity {
 
 /// One replica of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct ShardReplica {
     pub node: NodeId,
     pub replica_id: ReplicaId,
@@ -294,7 +294,7 @@ pub struct ShardReplica {
 }
 
 impl ShardReplica {
-    /// A voter that its shard began with.
+    /// An initial voter of a shard.
     pub fn founding(node: NodeId, replica_id: ReplicaId) -> ShardReplica {
         ShardReplica {
             node,
@@ -306,7 +306,7 @@ impl ShardReplica {
         }
     }
 
-    /// True if it was to be added and was given up before it had a vote, or right after. Its line stays until the
+    /// True if the replica's addition was aborted before, or right after, it became a voter. It stays listed until the
     /// membership change ends.
     pub fn is_given_up(&self) -> bool {
         !self.in_old_set && !self.in_new_set
@@ -349,7 +349,7 @@ impl ShardEntity {
         self.replicas.iter().filter(|replica| replica.in_old_set && !replica.in_new_set)
     }
 
-    /// The replicas that a membership change adds, without those that were given up.
+    /// The replicas that a membership change adds, excluding aborted ones.
     pub fn incoming(&self) -> impl Iterator<Item = &ShardReplica> {
         self.replicas.iter().filter(|replica| {
             replica.role == ReplicaRole::Learner && replica.in_new_set && !replica.in_old_set
@@ -396,7 +396,7 @@ impl SystemEntity for ShardEntity {
             let node = NodeId(reader.u64("replica node")?);
             let replica_id = ReplicaId(reader.u64("replica ID")?);
             if replicas.last().is_some_and(|before| before.replica_id >= replica_id) {
-                return Err(DecodeError::invalid("replica ID", "must ascend"));
+                return Err(DecodeError::invalid("replica ID", "must be strictly ascending"));
             }
             let role = ReplicaRole::read(reader)?;
             let sets = reader.u8("replica sets")?;
@@ -418,7 +418,7 @@ impl SystemEntity for ShardEntity {
 
 /// A replica that was removed from its shard. Its replica ID is never used again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct TombstoneEntity {
     pub shard: ShardId,
     pub replica_id: ReplicaId,
@@ -435,17 +435,17 @@ impl SystemEntity for TombstoneEntity {
     crate::fields!(shard, replica_id, node, store_id, removed_at_ns);
 }
 
-/// A shard that goes on with a single replica, because its majority is lost for good. The record stays until every
-/// vault of the shard has its new log epoch.
+/// A quorum recovery in progress: the shard permanently lost quorum and continues with a single replica. The record is
+/// kept until every vault of the shard has its new log epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecoveryEntity {
     /// The shard.
     pub shard: ShardId,
-    /// The replica that goes on.
+    /// The surviving replica.
     pub replica_id: ReplicaId,
-    /// The epoch of the shard's entity that names it as the only one.
+    /// The epoch of the shard entity that lists it as the only replica.
     pub epoch: u64,
-    /// The epoch of the logs of the shard's vaults from then on.
+    /// The new log epoch of the shard's vaults.
     pub log_epoch: u64,
 }
 
@@ -457,7 +457,7 @@ impl SystemEntity for RecoveryEntity {
 
 /// A vault.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct VaultEntity {
     pub vault: VaultRef,
     pub shard: ShardId,
@@ -508,7 +508,7 @@ impl SystemEntity for VaultEntity {
 
 /// A namespace.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct NamespaceEntity {
     pub id: NamespaceId,
     pub name: String,

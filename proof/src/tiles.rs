@@ -1,7 +1,6 @@
-//! A block log as the files of the C2SP `tlog-tiles` layout: their paths and their bytes.
+//! Serves a block log in the C2SP `tlog-tiles` layout: maps paths to tiles, and tiles to log nodes.
 //!
-//! Owns the mapping from paths to files, and from tiles to nodes of the log. Must never interpret a non-canonical path:
-//! every file has exactly one path, and any other is refused.
+//! Every file has exactly one path; non-canonical paths are rejected.
 
 use std::fmt;
 use std::ops::Range;
@@ -55,29 +54,29 @@ pub struct Tile {
 
 /// Why a path does not name a file of a log.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum LogPathError {
-    #[error("the path is longer than any file of a log has")]
+    #[error("log path is too long")]
     TooLong,
     #[error(
-        "a log is named ns/<namespace>/vault/<vault>/<log epoch>, in numbers without leading zeros"
+        "log path must start with ns/<namespace>/vault/<vault>/<log epoch>, without leading zeros"
     )]
     Log,
-    #[error("a log has checkpoint, tile/<L>/<N>[.p/<W>] and tile/entries/<N>[.p/<W>]")]
+    #[error("log file must be checkpoint, tile/<L>/<N>[.p/<W>] or tile/entries/<N>[.p/<W>]")]
     File,
-    #[error("a tile's level is a number from 0 to 63 without leading zeros")]
+    #[error("tile level must be 0 to 63, without leading zeros")]
     Level,
     #[error(
-        "a tile's number is below 2^64, in groups of three digits, all but the last after an x"
+        "tile index must be below 2^64, in groups of three digits, all but the last prefixed with x"
     )]
     Index,
-    #[error("a partial tile's width is a number from 1 to 255 without leading zeros")]
+    #[error("partial tile width must be 1 to 255, without leading zeros")]
     Width,
 }
 
 /// Why a tile cannot be built.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum TileError {
     #[error("the log has {size} entries, too few for this tile")]
     BeyondLog { size: u64 },
@@ -204,7 +203,7 @@ impl Tile {
     }
 
     /// The bundle of its entries: each a 16-bit big-endian length followed by its bytes. `size` is the size of the log;
-    /// an entry longer than 65,535 bytes is a fault.
+    /// an entry longer than 65,535 bytes is an error.
     ///
     /// # Panics
     ///
@@ -220,7 +219,7 @@ impl Tile {
         for index in range {
             let data = entry(index)?;
             let data = data.as_ref();
-            let too_long = |_| ReadFault::corrupt("a log entry is longer than a bundle can say");
+            let too_long = |_| ReadFault::corrupt("a log entry exceeds the size limit of an entry bundle");
             let length = u16::try_from(data.len()).map_err(too_long)?;
             bytes.extend_from_slice(&length.to_be_bytes());
             bytes.extend_from_slice(data);
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn every_file_has_its_path() {
+    fn log_path_round_trips() {
         let cases = [
             ("checkpoint", LogResource::Checkpoint),
             ("tile/0/000", hashes(0, 0, 256)),
@@ -303,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn any_other_path_is_refused() {
+    fn log_path_rejects_non_canonical_file() {
         let files = [
             ("", LogPathError::File),
             ("checkpoint/", LogPathError::File),
@@ -358,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_begins_with_its_log() {
+    fn log_path_requires_valid_log_prefix() {
         let logs = [
             "",
             "checkpoint",
@@ -383,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tile_is_there_once_the_log_has_all_of_it() {
+    fn tile_exists_once_log_covers_it() {
         let tile = |level, index, width| Tile::new(level, index, width).unwrap();
         for (tile, size_min) in [
             (tile(0, 0, 1), 1),

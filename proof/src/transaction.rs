@@ -1,10 +1,8 @@
-//! Transactions as they are hashed, the tree over those of a block, and the records that they leave in the state.
+//! Canonical encodings of transactions, state records and the vault descriptor, and the Merkle tree over a block's
+//! transactions.
 //!
-//! Owns the canonical bytes of operations with their outcomes, of records and of the vault's descriptor. Must never
-//! execute an operation.
-//!
-//! A library builds the tree; its verifier is never called, because it accepts proofs that name an index twice and
-//! proofs with superfluous hashes. `rfc9162` verifies.
+//! A library builds the tree, but its verifier is never called, because it accepts proofs with duplicate indexes or
+//! superfluous hashes. Proofs are verified by `rfc9162`.
 
 use ledger_types::limits::{CLIENT_ID_BYTES_MAX, KEY_BYTES_MAX, OPERATIONS_MAX, VALUE_BYTES_MAX};
 use ledger_types::{Condition, Dedup, Digest, Operation, Outcome, TxId, VaultRef};
@@ -45,7 +43,7 @@ pub struct Transaction {
     pub tx_id: TxId,
     /// The client that sent it; `_system` for internal transactions.
     pub client: String,
-    /// How a retry of it is recognized.
+    /// How retries are deduplicated.
     pub dedup: Dedup,
     /// Its sequence number among the client's writes; 0 without deduplication.
     pub assigned_sequence: u64,
@@ -59,7 +57,7 @@ pub struct Transaction {
 
 /// An operation with its outcome.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub enum AppliedOperation {
     /// An operation on entities or relationships.
     State { operation: Operation, outcome: Outcome },
@@ -70,9 +68,9 @@ pub enum AppliedOperation {
 /// The data in a recovery block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovery {
-    /// Who ordered it.
+    /// The operator who requested the recovery.
     pub who: String,
-    /// Why.
+    /// The reason given for it.
     pub why: String,
     /// Log epoch of the vault after it.
     pub log_epoch: u64,
@@ -303,7 +301,7 @@ fn decode_dedup(reader: &mut Reader<'_>) -> Result<Dedup, DecodeError> {
 fn decode_text(reader: &mut Reader<'_>, field: &'static str) -> Result<String, DecodeError> {
     let text = reader.text_u32(field, KEY_BYTES_MAX)?;
     if text.is_empty() || text.contains('\0') {
-        return Err(DecodeError::invalid(field, "must be text without NUL"));
+        return Err(DecodeError::invalid(field, "must be non-empty text without NUL"));
     }
     Ok(text.to_owned())
 }
@@ -536,7 +534,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoding_is_canonical(
+        fn transaction_encoding_is_canonical(
             transaction in transaction(),
             offset in any::<prop::sample::Index>(),
             mask in 1u8..,
@@ -557,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_bounded_before_anything_is_allocated() {
+    fn transaction_decoder_bounds_counts_before_allocating() {
         let mut bytes = Transaction {
             tx_id: TxId([1; 16]),
             client: String::new(),
@@ -596,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn root_and_paths_are_those_of_the_definition() {
+    fn transaction_tree_matches_rfc6962_reference() {
         for count in 0..=130 {
             let leaves = leaves(count);
             let root = naive_root(&leaves);

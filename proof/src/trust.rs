@@ -1,6 +1,6 @@
-//! Whom a client trusts and when a signed checkpoint is valid: the trust bundle, voter sets, the threshold.
+//! The client's trust policy: the trust bundle, voter sets, and the signature threshold for a checkpoint.
 //!
-//! The caller always supplies the time. Must never count a key twice, nor a signature without a time.
+//! The caller always supplies the time. Each key counts at most once, and signatures without a timestamp never count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,7 +16,7 @@ use crate::note::{
 
 /// First bytes of an encoded bundle; bundle files have the same format.
 const MAGIC: [u8; 16] = *b"trust-bundle/v1\0";
-/// Most voters in a bundle.
+/// Maximum voters in a bundle.
 pub const BUNDLE_VOTERS_MAX: usize = 64;
 /// Size of one listed voter in bytes, without its name.
 const VOTER_BYTES_MIN: usize = 42;
@@ -35,7 +35,7 @@ pub enum Threshold {
 /// One voter of `_system`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BundleVoter {
-    /// Its node.
+    /// Node ID.
     pub node: NodeId,
     /// The node's name.
     pub name: String,
@@ -43,12 +43,12 @@ pub struct BundleVoter {
     pub public_key: [u8; 32],
 }
 
-/// Everything that a client has to trust from the start.
+/// A client's root of trust.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TrustBundle {
     /// The cluster's domain.
     pub domain: String,
-    /// Sequence number of the bundle; each bundle is vouched for by its predecessor.
+    /// Sequence number. Each bundle is signed by the voters of its predecessor.
     pub sequence: u64,
     /// When it was created, Unix seconds.
     pub issued_at: u64,
@@ -84,12 +84,12 @@ pub struct VoterSet {
     pub voters: Vec<Voter>,
 }
 
-/// Which cosignatures count by their time.
+/// The validity window for cosignature timestamps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TimeRule {
     /// Those in the bundle's window around this time, Unix seconds; the bundle itself must not have expired.
     Now(u64),
-    /// All: for links between bundles, where only the last bundle must be current.
+    /// Any time. Used for links between bundles, where only the last bundle must be current.
     Any,
 }
 
@@ -98,7 +98,7 @@ pub enum TimeRule {
 pub struct SignatureCount {
     /// Distinct voter keys that cosigned.
     pub keys: usize,
-    /// The oldest of their times, Unix seconds. Whatever is learned from the checkpoint may be cached until `max_age`
+    /// The oldest of their timestamps, in Unix seconds. Data proved by the checkpoint may be cached until `max_age`
     /// after it.
     pub oldest_time: u64,
 }
@@ -118,15 +118,15 @@ pub struct IgnoredSignatures {
 }
 
 impl fmt::Display for IgnoredSignatures {
-    /// For example `; left out: 2 too old, 1 of no voter`; empty if there are none.
+    /// For example `; ignored: 2 too old, 1 from unknown keys`; empty if there are none.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reasons = [
             (self.too_old, "too old"),
-            (self.too_far_ahead, "too far ahead of the clock"),
-            (self.repeated, "of a key that counts already"),
-            (self.of_unknown_keys, "of no voter"),
+            (self.too_far_ahead, "dated in the future"),
+            (self.repeated, "from keys already counted"),
+            (self.of_unknown_keys, "from unknown keys"),
         ];
-        let mut before = "; left out: ";
+        let mut before = "; ignored: ";
         for (lines, why) in reasons.into_iter().filter(|(lines, _)| *lines > 0) {
             write!(f, "{before}{lines} {why}")?;
             before = ", ";
@@ -135,11 +135,11 @@ impl fmt::Display for IgnoredSignatures {
     }
 }
 
-/// Why a signed checkpoint does not count.
+/// Why a signed checkpoint is not trusted.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum CountError {
-    #[error("the trust bundle expired at {expires_at}, it is {now}")]
+    #[error("the trust bundle expired at Unix time {expires_at}; the current time is {now}")]
     BundleExpired {
         /// When it expired, Unix seconds.
         expires_at: u64,
@@ -149,7 +149,7 @@ pub enum CountError {
     /// The whole signed note is invalid.
     #[error(transparent)]
     Note(#[from] NoteError),
-    #[error("{counted} voters cosigned in time, {required} must have{left_out}")]
+    #[error("too few valid cosignatures: got {counted}, need {required}{left_out}")]
     TooFew {
         /// Number of distinct valid keys, in the set that came closest.
         counted: usize,
@@ -157,7 +157,7 @@ pub enum CountError {
         /// Why the other signature lines do not count for that set.
         left_out: IgnoredSignatures,
     },
-    #[error("there are no voters to count")]
+    #[error("the voter set is empty")]
     NoVoters,
 }
 
@@ -185,9 +185,8 @@ impl TrustBundle {
             || counts.into_iter().any(|voters| next.required(voters) < self.required(voters))
     }
 
-    /// Checks that the note has enough signatures: at least the threshold of distinct keys of one of the sets cosigned
-    /// it in time. During a membership change both the old and the new set are given, and reaching the threshold in
-    /// either is enough.
+    /// Checks that at least the threshold of distinct keys in one voter set cosigned the note within the validity
+    /// window. During a membership change, both the old and the new set are given, and either one suffices.
     pub fn count(
         &self,
         note: &SignedNote,
@@ -312,14 +311,14 @@ impl TrustBundle {
             let name = reader.name("voter name")?;
             let public_key = reader.array("voter public key")?;
             if bundle.voters.last().is_some_and(|before| before.node >= node) {
-                return Err(DecodeError::invalid("voter node", "must ascend"));
+                return Err(DecodeError::invalid("voter node", "must be strictly ascending"));
             }
             if bundle
                 .voters
                 .iter()
                 .any(|other| other.public_key == public_key || other.name == name)
             {
-                return Err(DecodeError::invalid("voter", "must have a name and a key of its own"));
+                return Err(DecodeError::invalid("voter", "must have a unique name and key"));
             }
             bundle.voters.push(BundleVoter { node, name, public_key });
         }
@@ -424,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_in_time_counts() {
+    fn count_accepts_majority_within_time_window() {
         let three = [set(&[1, 2, 3])];
         let lines = vec![cosign(1, NOW - 60), cosign(2, NOW + 5)];
         assert_eq!(count(lines, &three), Ok(SignatureCount { keys: 2, oldest_time: NOW - 60 }));
@@ -440,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_counts_once_and_a_log_signature_never() {
+    fn count_ignores_duplicate_keys_and_log_signatures() {
         let three = [set(&[1, 2, 3])];
         let twice = IgnoredSignatures { repeated: 1, ..IgnoredSignatures::default() };
         assert_eq!(count(vec![cosign(1, NOW), cosign(1, NOW - 1)], &three), one_of_two(twice));
@@ -456,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn every_line_that_does_not_count_is_reported_with_its_reason() {
+    fn count_reports_reason_for_each_ignored_signature() {
         let log = key(1).sign_log(&checkpoint());
         let lines = vec![
             log,
@@ -473,12 +472,12 @@ mod tests {
         let refused = count(lines.clone(), &[set(&[1, 2, 3])]);
         assert_eq!(refused, one_of_two(left_out));
         let text = refused.expect_err("it does not count").to_string();
-        let expected = "1 voters cosigned in time, 2 must have; left out: 2 too old, \
-             1 too far ahead of the clock, 1 of a key that counts already, 2 of no voter";
+        let expected = "too few valid cosignatures: got 1, need 2; ignored: 2 too old, 1 dated in the future, 1 from keys already \
+         counted, 2 from unknown keys";
         assert_eq!(text, expected);
         let none =
             CountError::TooFew { counted: 0, required: 1, left_out: IgnoredSignatures::default() };
-        assert_eq!(none.to_string(), "0 voters cosigned in time, 1 must have");
+        assert_eq!(none.to_string(), "too few valid cosignatures: got 0, need 1");
         // During a change, a voter of the other set is unknown to the set that came closest.
         let sets = [set(&[4, 6, 7, 8, 9]), set(&[1, 2, 3])];
         assert_eq!(count(lines, &sets), one_of_two(left_out));
@@ -504,12 +503,12 @@ mod tests {
             let question = format!("{note:?} {known:?}");
             let before =
                 self.kept.lock().expect("no holder panics").insert(question, valid.to_vec());
-            assert_eq!(before, None, "what is remembered is not checked again");
+            assert_eq!(before, None, "a cached note is not verified again");
         }
     }
 
     #[test]
-    fn a_remembered_note_is_judged_as_if_it_were_checked_again() {
+    fn count_with_cache_matches_uncached_result() {
         let bundle = bundle();
         let memory = Memory::default();
         let check = |note: &SignedNote, sets: &[VoterSet], now| {
@@ -527,7 +526,7 @@ mod tests {
         let late = NOW + bundle.max_age_seconds + 1;
         let too_old = check(&good, &[set(&[1, 2, 3])], late);
         assert!(matches!(too_old, Err(CountError::TooFew { counted: 0, .. })), "{too_old:?}");
-        assert_eq!(recalled(), 2, "the signatures hold, only they are old");
+        assert_eq!(recalled(), 2, "the signatures are valid but too old");
         assert!(check(&good, &[set(&[2, 3, 4])], NOW).is_err(), "among other keys one counts");
         let mut bad = good.clone();
         *bad.signatures[1].signature.last_mut().expect("it has bytes") ^= 1;
@@ -535,11 +534,11 @@ mod tests {
             let refused = check(&bad, &[set(&[1, 2, 3])], NOW);
             assert!(matches!(refused, Err(CountError::Note(_))), "{refused:?}");
         }
-        assert_eq!(recalled(), 2, "nothing is remembered of a note that is refused");
+        assert_eq!(recalled(), 2, "an invalid note is not cached");
     }
 
     #[test]
-    fn either_set_is_enough_during_a_change_and_votes_do_not_mix() {
+    fn count_accepts_either_voter_set_but_not_mixture() {
         let sets = [set(&[4, 5, 6]), set(&[1, 2, 3])];
         assert!(count(vec![cosign(1, NOW), cosign(2, NOW)], &sets).is_ok());
         assert!(count(vec![cosign(4, NOW), cosign(5, NOW)], &sets).is_ok());
@@ -551,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_floor_and_expiry_hold() {
+    fn bundle_enforces_threshold_floor_and_expiry() {
         let mut bundle = bundle();
         assert_eq!([1, 2, 3, 4, 5].map(|voters| bundle.required(voters)), [1, 2, 2, 3, 3]);
         let stricter = TrustBundle { floor: 2, ..bundle.clone() };
@@ -569,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_canonical() {
+    fn bundle_encoding_is_canonical() {
         let bundle = bundle();
         let bytes = bundle.encode();
         assert_eq!(TrustBundle::decode(&bytes).as_ref(), Ok(&bundle));

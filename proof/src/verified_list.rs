@@ -1,7 +1,7 @@
-//! Verified lists: the content of an answer to a list, its bytes, and its complete verification.
+//! Verified lists: the response format and its end-to-end verification.
 //!
-//! The first answer contains the block; every later page is verified under the state root of that block. Must never
-//! return an item whose value does not match its record.
+//! The first response contains the block proof, and every later page is verified under that block's state root. An item
+//! is returned only if its value matches its record.
 
 use ledger_types::limits::{PAGE_ITEMS_MAX, VALUE_BYTES_MAX};
 
@@ -15,7 +15,7 @@ use crate::transaction::Record;
 use crate::tree::{ListCheck, ListProof};
 use crate::verified_read::expiry_time;
 
-/// First bytes of an encoded first answer.
+/// Magic bytes of an encoded first response.
 const FIRST_MAGIC: [u8; 16] = *b"verified-list/v1";
 /// First bytes of an encoded later page.
 const PAGE_MAGIC: [u8; 16] = *b"list-page/v1\0\0\0\0";
@@ -31,7 +31,7 @@ pub struct ListPage {
     pub values: Vec<Vec<u8>>,
 }
 
-/// The first answer to a list.
+/// The first response to a list request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedList {
     /// The header under whose state root all pages are proved.
@@ -53,14 +53,14 @@ pub struct ListQuestion<'a> {
 
 /// An item of a verified list.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct VerifiedItem {
     pub key: Vec<u8>,
     pub record: Record,
     pub value: Vec<u8>,
 }
 
-/// The verification of a list in progress. Contains nothing from an invalid answer.
+/// The verification state of a list. An invalid response never changes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListProgress {
     block: VerifiedBlock,
@@ -69,9 +69,9 @@ pub struct ListProgress {
 }
 
 impl VerifiedList {
-    /// Verifies the first answer: origin, signatures, consistency of the log, header, the first page. On success the
-    /// caller stores the checkpoint before it returns an item. Expired items are left out; the time for that is chosen
-    /// now, for all pages.
+    /// Verifies the first response: origin, signatures, log consistency, header and first page. On success, the caller
+    /// stores the checkpoint before it returns an item. Expired items are omitted, using one expiry time for all pages
+    /// that is fixed here.
     pub fn verify(
         &self,
         question: &ListQuestion<'_>,
@@ -96,7 +96,7 @@ impl VerifiedList {
         bytes
     }
 
-    /// Reads exactly one first answer. Only [`VerifiedList::verify`] checks its content.
+    /// Decodes exactly one first response. Only [`VerifiedList::verify`] checks its content.
     pub fn decode(bytes: &[u8]) -> Result<VerifiedList, DecodeError> {
         Reader::whole(bytes, |reader| {
             reader.magic(FIRST_MAGIC, "list magic", "is not verified-list/v1")?;
@@ -116,8 +116,8 @@ impl ListProgress {
         self.check.is_complete()
     }
 
-    /// Verifies the next page and returns its new items that have not expired. An error changes nothing, and another
-    /// answer may be tried.
+    /// Verifies the next page and returns its new, unexpired items. An error leaves the state unchanged, so the page
+    /// can be retried.
     pub fn accept(&mut self, page: &ListPage) -> Result<Vec<VerifiedItem>, VerifyError> {
         let mut check = self.check.clone();
         let leaves = check.accept_leaves(&page.proof)?;

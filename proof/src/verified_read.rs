@@ -1,4 +1,4 @@
-//! Verified reads: the content of an answer, its file format, and its complete verification.
+//! Verified reads: the response format and its end-to-end verification.
 
 use ledger_types::StateKey;
 use ledger_types::limits::{KEYS_PER_READ_MAX, VALUE_BYTES_MAX};
@@ -16,20 +16,20 @@ use crate::trust::TimeRule;
 
 /// First bytes of an encoded verified read; proof files have the same format.
 const MAGIC: [u8; 16] = *b"verified-read/v1";
-/// Smallest size of one answer in bytes: path length, leaf key length, record, value flag.
+/// Minimum size of one item in bytes: path length, leaf key length, record, value flag.
 const ITEM_BYTES_MIN: usize = 98;
 const NANOSECONDS_PER_SECOND: u64 = 1_000_000_000;
 
-/// The answer to a read of one or more keys of a vault at one height.
+/// The response to a read of one or more keys of a vault at one height.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedRead {
     /// The header under whose state root the keys are proved.
     pub block: BlockProof,
-    /// One answer for each requested key, in the same order.
+    /// One item for each requested key, in the same order.
     pub items: Vec<ReadItem>,
 }
 
-/// The answer for one key.
+/// The proof and value for one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadItem {
     /// Proof of presence or absence.
@@ -60,7 +60,7 @@ pub struct VerifiedAnswer {
 
 /// The verified result for one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub enum VerifiedValue {
     /// The key is present.
     Present {

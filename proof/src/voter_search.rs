@@ -1,7 +1,6 @@
-//! Whose signatures count for a vault's log, according to entities of `_system`.
+//! Resolves the trusted signers of a vault's log from `_system` entities: vault, then shard, then nodes.
 //!
-//! Owns which entities are read, in which order, and how they fit together. No I/O: the same code verifies answers from
-//! the network and saved files.
+//! This is a state machine without I/O, so the same code verifies network responses and saved proofs.
 
 use ledger_types::{NodeId, ShardId, StateKey, VaultRef};
 
@@ -15,18 +14,18 @@ use crate::verified_read::VerifiedValue;
 
 /// The search for a vault's voters. Each step reads entities of `_system` that the step before names.
 #[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub enum VoterSearch {
     /// The vault's entity names its shard.
     Vault(VaultRef),
     /// The shard's entity names the voting nodes.
     Shard { log_epoch: u64, shard: ShardId },
-    /// The nodes' entities have their keys.
+    /// The node entities contain the public keys.
     Nodes { log_epoch: u64, shard: Box<ShardEntity> },
     /// Nothing more to read.
     Found {
         log_epoch: u64,
-        /// Whose signatures count for it.
+        /// The voter sets whose signatures are trusted.
         voters: Vec<VoterSet>,
     },
 }
@@ -55,8 +54,8 @@ impl VoterSearch {
         }
     }
 
-    /// Goes on with the proved values of these entities. `None` if the vault is proved absent. Errors: an entity is
-    /// malformed, missing, or about something else.
+    /// Advances the search with the verified values of these entities. Returns `None` if the vault is proved absent.
+    /// Fails if an entity is malformed, missing, or has the wrong ID.
     pub fn accept(self, values: &[VerifiedValue]) -> Result<Option<VoterSearch>, SavedProofError> {
         Ok(Some(match self {
             VoterSearch::Vault(vault) => match vault_entity(vault, values)? {
@@ -68,7 +67,7 @@ impl VoterSearch {
             VoterSearch::Shard { log_epoch, shard } => {
                 let entity = Box::new(shard_entity(shard, values)?);
                 if voter_nodes(&entity).is_empty() {
-                    return Err(unusable(shard_key(shard), "it has no voters"));
+                    return Err(unusable(shard_key(shard), "shard has no voters"));
                 }
                 VoterSearch::Nodes { log_epoch, shard: entity }
             }
@@ -95,11 +94,11 @@ fn vault_entity(
     vault: VaultRef,
     values: &[VerifiedValue],
 ) -> Result<Option<VaultEntity>, SavedProofError> {
-    let [value] = values else { return Err(unusable(vault_key(vault), "it is not alone")) };
+    let [value] = values else { return Err(unusable(vault_key(vault), "expected exactly one value")) };
     let VerifiedValue::Present { value, .. } = value else { return Ok(None) };
     let entity: VaultEntity = decode(vault_key(vault), value)?;
     if entity.vault != vault {
-        return Err(unusable(vault_key(vault), "it is about another vault"));
+        return Err(unusable(vault_key(vault), "vault ID does not match the key"));
     }
     Ok(Some(entity))
 }
@@ -107,11 +106,11 @@ fn vault_entity(
 /// Decodes a shard's entity.
 fn shard_entity(shard: ShardId, values: &[VerifiedValue]) -> Result<ShardEntity, SavedProofError> {
     let [VerifiedValue::Present { value, .. }] = values else {
-        return Err(unusable(shard_key(shard), "it is absent"));
+        return Err(unusable(shard_key(shard), "entity is absent"));
     };
     let entity: ShardEntity = decode(shard_key(shard), value)?;
     if entity.id != shard {
-        return Err(unusable(shard_key(shard), "it is about another shard"));
+        return Err(unusable(shard_key(shard), "shard ID does not match the key"));
     }
     Ok(entity)
 }
@@ -123,7 +122,7 @@ fn voter_sets(
 ) -> Result<Vec<VoterSet>, SavedProofError> {
     let nodes = voter_nodes(shard);
     if nodes.len() != values.len() {
-        return Err(unusable(shard_key(shard.id), "not all of its voters are given"));
+        return Err(unusable(shard_key(shard.id), "wrong number of voter entities"));
     }
     let mut voters = Vec::with_capacity(nodes.len());
     for (&node, value) in nodes.iter().zip(values) {
@@ -143,11 +142,11 @@ fn voter_sets(
 /// Decodes a node's entity.
 pub fn node_entity(node: NodeId, value: &VerifiedValue) -> Result<NodeEntity, SavedProofError> {
     let VerifiedValue::Present { value, .. } = value else {
-        return Err(unusable(node_key(node), "it is absent"));
+        return Err(unusable(node_key(node), "entity is absent"));
     };
     let entity: NodeEntity = decode(node_key(node), value)?;
     if entity.id != node {
-        return Err(unusable(node_key(node), "it is about another node"));
+        return Err(unusable(node_key(node), "node ID does not match the key"));
     }
     Ok(entity)
 }

@@ -1,4 +1,4 @@
-//! Attacks on proofs, each by name. An honest answer is accepted first, so that no refusal is accidental.
+//! Known attacks on proofs. Each test first verifies an honest response, so that no rejection is accidental.
 
 use std::sync::LazyLock;
 
@@ -51,7 +51,7 @@ fn presence(value: &VerifiedValue) -> &'static str {
 }
 
 #[test]
-fn an_honest_answer_holds_and_its_file_form_round_trips() {
+fn honest_read_verifies_and_round_trips() {
     let mut vault = vault();
     let read = vault.read(&keys(), None);
     let bytes = read.encode();
@@ -67,7 +67,7 @@ fn an_honest_answer_holds_and_its_file_form_round_trips() {
 }
 
 #[test]
-fn a_proof_does_not_serve_another_tree_size_than_the_headers() {
+fn receipt_is_bound_to_header_tree_size() {
     let vault = vault();
     let receipt = vault.receipt(1, 2);
     let (bundle, sets) = (bundle(), [voters(&[1, 2, 3])]);
@@ -106,7 +106,7 @@ fn a_proof_does_not_serve_another_tree_size_than_the_headers() {
 }
 
 #[test]
-fn a_keys_tail_does_not_pose_as_a_leaf() {
+fn key_proof_rejects_key_crafted_as_branch() {
     // The leaf hashes the key's hash; with the plain key inside, part of a long key could be read as a branch.
     let inner = hash::branch(3, &Digest([1; 32]), &Digest([2; 32]));
     let mut branch_like = vec![2, 0, 3];
@@ -119,7 +119,7 @@ fn a_keys_tail_does_not_pose_as_a_leaf() {
 }
 
 #[test]
-fn path_bits_cannot_be_played_with() {
+fn key_proof_rejects_modified_path_bits() {
     let mut vault = vault();
     let (root, key) = (vault.tree.root(), StateKey::entity("config"));
     let proof = vault.prove(&key).proof;
@@ -146,7 +146,7 @@ fn path_bits_cannot_be_played_with() {
 }
 
 #[test]
-fn no_other_leaf_proves_absence_of_a_present_key() {
+fn key_proof_rejects_absence_of_present_key() {
     let mut vault = vault();
     let root = vault.tree.root();
     let all: Vec<Vec<u8>> = vault.rows.0.keys().cloned().collect();
@@ -160,7 +160,7 @@ fn no_other_leaf_proves_absence_of_a_present_key() {
 }
 
 #[test]
-fn a_malicious_root_holds_one_record_per_key() {
+fn key_proof_admits_one_record_per_key_under_malicious_root() {
     // Both sides of a branch contain a leaf of the same key: only the side of the key's own bit can be proved.
     let key = StateKey::entity("x");
     let mut records = [[1; 93]; 2];
@@ -181,7 +181,7 @@ fn a_malicious_root_holds_one_record_per_key() {
 }
 
 #[test]
-fn every_changed_byte_of_an_answer_is_refused() {
+fn read_rejects_every_modified_byte() {
     let mut vault = Vault::new(VaultRef::new(1, 1));
     let keys = [StateKey::entity("config"), StateKey::entity("gone")];
     vault.commit(&[Change::Set("config", b"2", 0)]);
@@ -219,7 +219,7 @@ fn every_changed_byte_of_an_answer_is_refused() {
 }
 
 #[test]
-fn an_older_checkpoint_or_header_is_not_the_latest() {
+fn read_rejects_stale_checkpoint_or_header() {
     let mut vault = vault();
     let old = vault.read(&keys(), None);
     let old_items = old.items.clone();
@@ -242,7 +242,7 @@ fn an_older_checkpoint_or_header_is_not_the_latest() {
 }
 
 #[test]
-fn answers_of_another_vault_cluster_or_epoch_are_refused() {
+fn read_rejects_other_vault_cluster_or_epoch() {
     let mut vault = vault();
     let read = vault.read(&keys(), None);
     let origin = vault.origin.clone();
@@ -274,7 +274,7 @@ fn answers_of_another_vault_cluster_or_epoch_are_refused() {
 }
 
 #[test]
-fn values_are_bound_to_their_keys() {
+fn read_binds_values_to_keys() {
     let mut vault = vault();
     let read = vault.read(&keys(), None);
     let with = |change: fn(&mut VerifiedRead)| {
@@ -295,7 +295,7 @@ fn values_are_bound_to_their_keys() {
 }
 
 #[test]
-fn an_expired_grant_in_an_idle_vault_counts_as_absent() {
+fn read_treats_expired_entity_in_idle_vault_as_absent() {
     let mut vault = Vault::new(VaultRef::new(1, 1));
     vault.commit_at(&[Change::Set("grant", b"yes", NOW - 100)], NOW - 10_000);
     let key = [StateKey::entity("grant")];
@@ -311,7 +311,7 @@ fn an_expired_grant_in_an_idle_vault_counts_as_absent() {
 }
 
 #[test]
-fn bundles_follow_one_another_only_with_proof() {
+fn bundle_link_requires_valid_proof() {
     let first = bundle();
     let mut next = bundle();
     next.sequence = 2;
@@ -341,12 +341,12 @@ fn bundles_follow_one_another_only_with_proof() {
     ));
 }
 
-/// The bytes of an honest answer, created once.
+/// An encoded honest response, created once.
 static HONEST: LazyLock<Vec<u8>> = LazyLock::new(|| vault().read(&keys(), None).encode());
 
 proptest! {
     #[test]
-    fn decoders_take_any_bytes(
+    fn decoders_do_not_panic_on_arbitrary_bytes(
         bytes in proptest::collection::vec(any::<u8>(), 0..600),
         cut in any::<prop::sample::Index>(),
     ) {

@@ -59,7 +59,7 @@ fn sides(index: usize, size: usize) -> Vec<bool> {
 }
 
 #[test]
-fn a_proof_holds_for_another_size_only_where_the_way_up_is_the_same() {
+fn inclusion_proof_verifies_for_other_size_only_with_same_path_shape() {
     let leaves: Vec<Digest> = (0..64u8).map(|n| transaction::tx_leaf(&[n])).collect();
     let (mut held, mut refused) = (0, 0);
     for size in 1..=64usize {
@@ -80,7 +80,7 @@ fn a_proof_holds_for_another_size_only_where_the_way_up_is_the_same() {
 }
 
 #[test]
-fn a_repeated_tail_is_another_tree() {
+fn transaction_root_changes_with_duplicated_tail() {
     for count in 1..=64usize {
         let leaves: Vec<Digest> = (0..count as u8).map(|n| transaction::tx_leaf(&[n])).collect();
         let root = transaction::tx_root(&leaves);
@@ -99,7 +99,7 @@ fn a_repeated_tail_is_another_tree() {
 }
 
 #[test]
-fn nothing_empty_or_short_is_an_answer() {
+fn read_rejects_empty_or_truncated_parts() {
     let mut vault = vault();
     let read = vault.read(&keys(), None);
     assert!(verify(&vault, &read, None).is_ok());
@@ -141,7 +141,7 @@ fn nothing_empty_or_short_is_an_answer() {
 }
 
 #[test]
-fn a_history_that_parts_from_the_known_one_is_refused_at_every_height() {
+fn fork_is_detected_at_every_height() {
     // The server showed some blocks of one history, then continues with another that diverges earlier; its path is
     // honest within that other history.
     for parting in 1..6 {
@@ -167,7 +167,7 @@ fn a_history_that_parts_from_the_known_one_is_refused_at_every_height() {
 }
 
 #[test]
-fn every_advance_needs_its_own_consistency_path() {
+fn checkpoint_advance_requires_matching_consistency_proof() {
     let mut grown = history(6, 6, b"");
     for size in 1..6 {
         let remembered = known(&mut history(size, size, b""));
@@ -203,7 +203,7 @@ fn every_advance_needs_its_own_consistency_path() {
 }
 
 #[test]
-fn parts_of_vaults_with_the_same_content_do_not_mix() {
+fn read_rejects_parts_from_vault_with_same_content() {
     let fill = |vault| {
         let mut vault = Vault::new(vault);
         vault.commit(&[Change::Set("config", b"{}", 0), Change::Set("other", b"x", 0)]);
@@ -242,7 +242,7 @@ fn parts_of_vaults_with_the_same_content_do_not_mix() {
 }
 
 #[test]
-fn transactions_headers_and_state_leaves_have_no_bytes_in_common() {
+fn leaf_encodings_have_distinct_first_bytes() {
     // All three are hashed in the same domain, so only their first bytes distinguish them.
     let vault = vault();
     let transaction = &vault.bodies[1][0];
@@ -296,7 +296,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn no_arrangement_of_honest_parts_both_includes_and_excludes_a_key(
+    fn key_proof_recombinations_never_contradict_state(
         keys in proptest::collection::btree_set(key_bytes(), 1..8),
         absent in proptest::collection::vec(key_bytes(), 1..4),
     ) {
@@ -335,7 +335,7 @@ proptest! {
 
 proptest! {
     #[test]
-    fn fields_of_keys_do_not_run_into_each_other(text in "[a-c]{3,6}", cuts in [1..5usize, 1..5]) {
+    fn state_key_field_boundaries_are_unambiguous(text in "[a-c]{3,6}", cuts in [1..5usize, 1..5]) {
         // The same letters, split into resource, relation and subject at every two positions.
         let cut = |first: usize, second: usize| {
             let parts = [&text[..first], &text[first..second], &text[second..]];
@@ -362,7 +362,7 @@ proptest! {
     }
 
     #[test]
-    fn fields_of_transactions_do_not_run_into_each_other(
+    fn transaction_field_boundaries_are_unambiguous(
         client in "[a-z]{0,6}",
         actor in "[a-z]{0,6}",
         key in "[a-z]{1,6}",

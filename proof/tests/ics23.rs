@@ -355,7 +355,7 @@ fn spec_with_plain_keys() -> Vec<u8> {
 #[ignore = "make test-all"]
 fn a_keys_tail_posing_as_a_key_is_refused_because_leaves_hash_keys() {
     // The key's owner appends a length and the key to be forged. If leaves contain plain keys, the front of the key
-    // moves into the leaf's prefix, and the root then contains a key that nobody set: both checkers accept it. The
+    // moves into the leaf's prefix, and the root then contains a key that was never set: both checkers accept it. The
     // record stays the same, which is all that a grant needs.
     let forged = StateKey::by_resource("doc:1", "owner", "user:eve");
     let front = StateKey::entity("note");

@@ -1,4 +1,4 @@
-//! Attacks on list proofs, each by name. The honest list is accepted first, so that no refusal is accidental.
+//! Known attacks on list proofs. Each test first verifies the honest list, so that no rejection is accidental.
 
 use crate::fixture::{Change, NOW, Vault, list_prefixes, list_vault};
 use ledger_proof::tree::{LIST_LEAVES_MAX, bits};
@@ -54,7 +54,7 @@ fn two_pages_on(vault: &mut Vault, prefix: &[u8]) -> (ListCheck, Vec<ListProof>)
     (check, pages)
 }
 
-/// Checks that the answer is refused and that the honest one is still accepted afterwards.
+/// Asserts that the forged page is rejected and that the honest one is still accepted afterwards.
 fn refuse(check: &mut ListCheck, answer: PageProof, honest: &ListProof) -> ListError {
     let before = check.clone();
     let refused = check.accept(&ListProof::Page(answer)).expect_err("an attack");
@@ -65,7 +65,7 @@ fn refuse(check: &mut ListCheck, answer: PageProof, honest: &ListProof) -> ListE
 
 /// Every run of leaves with honest sides, presented as each of the lists.
 #[test]
-fn every_run_of_leaves_is_the_list_itself_or_refused() {
+fn list_accepts_only_exact_run_of_leaves() {
     let mut vault = list_vault();
     let root = vault.tree.root();
     let all = keys_of(&vault, b"");
@@ -88,7 +88,7 @@ fn every_run_of_leaves_is_the_list_itself_or_refused() {
 }
 
 #[test]
-fn an_unrelated_leaf_does_not_prove_a_list_empty() {
+fn empty_list_proof_rejects_unrelated_leaf() {
     let mut vault = list_vault();
     let root = vault.tree.root();
     let all = keys_of(&vault, b"");
@@ -117,7 +117,7 @@ fn an_unrelated_leaf_does_not_prove_a_list_empty() {
 }
 
 #[test]
-fn path_bits_beyond_the_prefix_are_refused() {
+fn list_rejects_path_bits_beyond_prefix() {
     let mut vault = list_vault();
     let (root, prefix) = (vault.tree.root(), viewers());
     let keys = keys_of(&vault, &prefix);
@@ -140,7 +140,7 @@ fn path_bits_beyond_the_prefix_are_refused() {
 }
 
 #[test]
-fn path_bits_cannot_be_played_with() {
+fn list_rejects_modified_path_bits() {
     let mut vault = list_vault();
     let (root, prefix) = (vault.tree.root(), viewers());
     let honest = whole(&mut vault, &prefix);
@@ -179,10 +179,10 @@ fn path_bits_cannot_be_played_with() {
     assert_eq!(with(&|page| page.left[0].1 = page.left[1].1), ListError::WrongRoot);
 }
 
-/// A root that splits twice on one bit, which no honest one does. Its page does hash to the root, but the position of a
-/// leaf is refused first.
+/// A root that splits twice on one bit, which no honest root does. The page hashes to the root, but the leaf position
+/// check rejects it first.
 #[test]
-fn equal_separators_are_refused() {
+fn list_rejects_equal_separators() {
     let key = StateKey::entity("x").as_bytes().to_vec();
     let leaf = ListLeaf { key: key.clone(), record: honest_record() };
     let leaf_hash = hash::state_leaf(&key, &hash::plain(&leaf.record));
@@ -211,7 +211,7 @@ fn honest_record() -> [u8; 93] {
 }
 
 #[test]
-fn a_forged_first_page_is_refused() {
+fn list_rejects_forged_first_page() {
     let mut vault = list_vault();
     let (root, prefix) = (vault.tree.root(), viewers());
     let keys = keys_of(&vault, &prefix);
@@ -238,7 +238,7 @@ fn a_forged_first_page_is_refused() {
 }
 
 #[test]
-fn a_forged_last_page_is_refused() {
+fn list_rejects_forged_last_page() {
     let mut vault = list_vault();
     let (root, prefix) = (vault.tree.root(), viewers());
     let keys = keys_of(&vault, &prefix);
@@ -266,7 +266,7 @@ fn a_forged_last_page_is_refused() {
 }
 
 #[test]
-fn a_page_from_another_root_is_refused() {
+fn list_rejects_page_from_other_root() {
     let mut vault = list_vault();
     let prefix = [&[2], &b"document:"[..]].concat();
     let (check, pages) = two_pages_on(&mut vault, &prefix);
@@ -287,7 +287,7 @@ fn a_page_from_another_root_is_refused() {
 }
 
 #[test]
-fn a_later_page_that_skips_or_repeats_is_refused() {
+fn list_rejects_page_that_skips_or_repeats() {
     let mut vault = list_vault();
     let prefix = [&[2], &b"document:"[..]].concat();
     let keys = keys_of(&vault, &prefix);
@@ -320,7 +320,7 @@ fn a_later_page_that_skips_or_repeats_is_refused() {
 }
 
 #[test]
-fn keys_that_do_not_begin_with_the_prefix_are_refused() {
+fn list_rejects_keys_outside_prefix() {
     let mut vault = list_vault();
     let (root, prefix) = (vault.tree.root(), viewers());
     let all = keys_of(&vault, b"");
@@ -345,7 +345,7 @@ fn keys_that_do_not_begin_with_the_prefix_are_refused() {
 }
 
 #[test]
-fn reordered_and_repeated_leaves_are_refused() {
+fn list_rejects_reordered_and_duplicate_leaves() {
     let mut vault = list_vault();
     let (root, prefix) = (vault.tree.root(), viewers());
     let honest = whole(&mut vault, &prefix);
@@ -370,7 +370,7 @@ fn reordered_and_repeated_leaves_are_refused() {
 }
 
 #[test]
-fn malformed_leaves_and_prefixes_are_refused() {
+fn list_rejects_malformed_leaves_and_prefixes() {
     let mut vault = list_vault();
     let (root, prefix) = (vault.tree.root(), viewers());
     let honest = whole(&mut vault, &prefix);
@@ -395,7 +395,7 @@ fn malformed_leaves_and_prefixes_are_refused() {
 }
 
 #[test]
-fn expired_items_are_dropped_only_after_the_proof_holds() {
+fn list_drops_expired_items_only_after_verification() {
     let mut vault = list_vault();
     let (root, prefix) = (vault.tree.root(), StateKey::entity_prefix("team:"));
     for time in [0, NOW - 3, NOW - 2, NOW - 1, NOW, NOW + 49, NOW + 50, u64::MAX] {
@@ -415,10 +415,10 @@ fn expired_items_are_dropped_only_after_the_proof_holds() {
     assert_eq!(verify_list(&root, &prefix, NOW, &claim), Err(ListError::WrongRoot));
 }
 
-/// A limit of list proofs: under a root that nobody computed honestly, a leaf can be placed where no list proof
-/// includes it. It cannot be proved present there either.
+/// A limitation of list proofs: a maliciously built root can hide a leaf from every list proof. No key proof can show
+/// that leaf as present either.
 #[test]
-fn a_made_up_root_can_hide_a_leaf_from_lists_and_then_from_key_proofs_too() {
+fn leaf_hidden_by_malicious_root_has_no_key_proof() {
     let record = honest_record();
     let [shown, hidden, other] =
         ["p:a", "p:b", "q"].map(|key| StateKey::entity(key).as_bytes().to_vec());
@@ -456,7 +456,7 @@ proptest! {
     /// Pages under roots that were not computed from a state: every leaf in a page can also be proved by a key proof,
     /// so even then a key has one record.
     #[test]
-    fn what_a_page_shows_is_present_whatever_the_root(
+    fn page_leaves_have_key_proofs_under_any_root(
         keys in proptest::collection::btree_set("\\PC{1,4}", 1..6),
         left in proptest::collection::btree_set(0u16..60, 0..8),
         right in proptest::collection::btree_set(0u16..60, 0..8),
@@ -491,7 +491,7 @@ proptest! {
 }
 
 #[test]
-fn every_changed_byte_of_a_list_is_refused() {
+fn list_rejects_every_modified_byte() {
     let mut vault = list_vault();
     let root = vault.tree.root();
     for (prefix, size) in [
@@ -527,7 +527,7 @@ fn every_changed_byte_of_a_list_is_refused() {
 }
 
 #[test]
-fn claims_of_more_than_fits_are_refused_before_memory_is_taken() {
+fn list_decoder_bounds_counts_before_allocating() {
     let mut vault = list_vault();
     let honest = ListProof::Page(page(&vault.list(&viewers(), 2)[0])).encode();
     let with = |offset: usize, bytes: &[u8]| {
@@ -568,7 +568,7 @@ fn claims_of_more_than_fits_are_refused_before_memory_is_taken() {
 
 proptest! {
     #[test]
-    fn the_decoder_takes_any_bytes(
+    fn list_decoder_does_not_panic_on_arbitrary_bytes(
         form in 0u8..5,
         counts in proptest::collection::vec(0u16..3, 3),
         bytes in proptest::collection::vec(any::<u8>(), 0..600),

@@ -112,7 +112,7 @@ struct ConsistencyClaim {
     path: Vec<Digest>,
 }
 
-/// A path of digests, damaged in every possible manner that leaves it a path.
+/// Corrupted variants of a Merkle path: extended, doubled, with a flipped bit, or with a hash removed.
 fn damaged_paths(path: &[Digest]) -> Vec<Vec<Digest>> {
     let mut all = vec![[path, &[Digest([7; 32])]].concat(), [path, path].concat()];
     for place in 0..path.len() {
@@ -126,7 +126,7 @@ fn damaged_paths(path: &[Digest]) -> Vec<Vec<Digest>> {
     all
 }
 
-/// All honest claims, and variations of some of them that must be refused.
+/// All honest claims, and variations of some of them that must be rejected.
 fn inclusion_claims(tree: &Tree) -> Vec<InclusionClaim> {
     let mut claims = Vec::new();
     for size in 1..=LEAVES_MAX {
@@ -336,7 +336,7 @@ fn note_claims() -> Vec<(&'static str, Value, bool)> {
 }
 
 #[test]
-fn notes_signed_by_the_log_verify() {
+fn log_signature_verifies_with_signed_note_crate() {
     let vault = vault();
     let note = vault.note(&[1, 2], NOW);
     let origin = vault.origin.to_string();

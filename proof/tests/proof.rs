@@ -1,5 +1,5 @@
-//! Proofs as others see them: forged, of golden bytes, and before other implementations. One program, since each would
-//! compile the same code anew.
+//! Integration tests of proofs: forgeries, golden vectors and third-party implementations. They form one binary so that
+//! the shared code is compiled once.
 
 mod attacks;
 mod checkers;

@@ -1,8 +1,7 @@
-//! The second implementation of the format, `proof/python/`: it checks the golden vectors, detects a changed one, and
-//! passes its own tests.
+//! Runs the independent Python verifier in `proof/python/`: it must agree with the golden vectors, detect a modified
+//! one, and pass its own tests.
 //!
-//! Owns the processes that it runs. Without a `python3` that has the Ed25519 package, the tests print the reason and
-//! are skipped.
+//! Skipped, with a message, unless `python3` has the Ed25519 package.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::disallowed_methods, reason = "programs are run and vectors copied here")]
@@ -44,7 +43,7 @@ fn vectors() -> Vec<(String, Vec<Value>)> {
 }
 
 #[test]
-fn all_golden_vectors_agree() {
+fn python_verifier_agrees_with_golden_vectors() {
     let Some(python) = verifier_python("Python verifier") else { return };
     let output = check(&python, &crate_directory().join("vectors"));
     let said = text(&output.stdout);
@@ -61,7 +60,7 @@ fn all_golden_vectors_agree() {
 }
 
 #[test]
-fn one_flipped_answer_is_noticed() {
+fn python_verifier_detects_modified_vector() {
     let Some(python) = verifier_python("Python verifier") else { return };
     let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join("flipped-vectors");
     let _ = std::fs::remove_dir_all(&copy);

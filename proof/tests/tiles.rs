@@ -1,6 +1,6 @@
 //! Checks tiles with the reader of `tlog_tiles`: the log that it reconstructs from our files must be ours.
 
-#![expect(clippy::unwrap_used, reason = "a failed test stops and says why")]
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::cell::RefCell;
 use std::sync::LazyLock;
@@ -36,7 +36,7 @@ static LOG: LazyLock<Nodes> = LazyLock::new(|| {
 /// Files of the log at one size, as a monitor fetches them: by path, bytes only.
 struct Files {
     size: u64,
-    /// A tile whose first hash is damaged.
+    /// Path of a tile whose first hash is corrupted.
     damaged: Option<String>,
     fetched: RefCell<Vec<String>>,
 }
@@ -82,7 +82,7 @@ fn ours(hashes: &[Hash]) -> Vec<Digest> {
     hashes.iter().map(|hash| Digest(hash.0)).collect()
 }
 
-/// Checks root, inclusion of an entry and growth from a smaller size, all from tiles, with both implementations.
+/// Checks the root, an inclusion proof and a consistency proof, all built from tiles, with both implementations.
 fn assert_monitored(size: u64, index: u64, old_size: u64) {
     let files = Files::of(size);
     let root = root(size);
@@ -104,7 +104,7 @@ fn assert_monitored(size: u64, index: u64, old_size: u64) {
 }
 
 #[test]
-fn logs_are_read_from_their_tiles_at_every_edge() {
+fn tiles_reconstruct_log_at_boundary_sizes() {
     for edge in [1, 2, 255, 256, 257, 511, 512, 65_535, 65_536, 65_537, 65_791, 65_792, SIZE_MAX] {
         for (index, old_size) in [(0, 1), (edge - 1, edge), (edge / 2, edge / 2 + 1)] {
             assert_monitored(edge, index, old_size);
@@ -113,7 +113,7 @@ fn logs_are_read_from_their_tiles_at_every_edge() {
 }
 
 #[test]
-fn a_damaged_tile_is_noticed() {
+fn tile_corruption_is_detected() {
     let size = 66_000;
     for damaged in ["tile/2/000.p/1", "tile/1/000", "tile/1/001.p/1", "tile/0/007"] {
         let mut files = Files::of(size);
@@ -128,7 +128,7 @@ fn a_damaged_tile_is_noticed() {
 }
 
 #[test]
-fn every_tile_that_a_growing_log_gets_is_there_and_no_other() {
+fn tiles_exist_exactly_for_log_size() {
     for size in [1, 255, 256, 300, 65_536, SIZE_MAX] {
         for theirs in tlog_tiles::Tile::new_tiles(HEIGHT, 0, size) {
             let resource = LogResource::parse(&our_path(&theirs)).unwrap();
@@ -147,7 +147,7 @@ fn every_tile_that_a_growing_log_gets_is_there_and_no_other() {
 }
 
 #[test]
-fn bundles_hold_the_entries_of_their_tile() {
+fn entry_bundles_match_their_tiles() {
     let data = |number: u64| vec![number as u8; number as usize * 3];
     let (mut nodes, mut frontier) = (Nodes::default(), Frontier::new());
     for number in 0..300 {
@@ -179,7 +179,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn logs_of_any_size_are_read_from_their_tiles(
+    fn tiles_reconstruct_log_of_any_size(
         (size, index, old_size) in (1..=SIZE_MAX).prop_flat_map(|size| (Just(size), 0..size, 1..=size))
     ) {
         assert_monitored(size, index, old_size);
@@ -188,7 +188,7 @@ proptest! {
 
 proptest! {
     #[test]
-    fn paths_are_those_of_tlog_tiles(level in 0u8..64, index: u64, width in 1u16..=256, bits in 0u32..64) {
+    fn tile_paths_match_tlog_tiles_crate(level in 0u8..64, index: u64, width in 1u16..=256, bits in 0u32..64) {
         let index = index >> bits;
         let theirs = tlog_tiles::Tile::new(HEIGHT, level, index, u32::from(width), false);
         let tile = Tile::new(level, index, width).unwrap();
@@ -198,9 +198,9 @@ proptest! {
         prop_assert_eq!(tlog_tiles::Tile::from_path(&path.replacen("tile/", "tile/8/", 1)).unwrap(), theirs);
     }
 
-    /// Anything similar to a path is refused, or is the canonical form of what it names.
+    /// A path-like string is either rejected or in canonical form.
     #[test]
-    fn what_is_accepted_is_canonical(path in "(tile/)?(0|00|1|63|64|entries)/(x0{0,2}[0-9]{1,3}/){0,7}x?[0-9]{2,4}(\\.p/[0-9]{1,4})?/?") {
+    fn tile_path_parser_accepts_only_canonical_form(path in "(tile/)?(0|00|1|63|64|entries)/(x0{0,2}[0-9]{1,3}/){0,7}x?[0-9]{2,4}(\\.p/[0-9]{1,4})?/?") {
         if let Ok(resource) = LogResource::parse(&path) {
             prop_assert_eq!(resource.to_string(), path);
         }

@@ -39,10 +39,10 @@ use ledger_types::{
 };
 use serde_json::{Value, json};
 
-/// A kind of damage: its name, and the function that causes it.
+/// A named mutation.
 type Damage<'a, T> = (&'static str, &'a dyn Fn(&mut T));
 
-/// The same for the pages of a list.
+/// A named mutation of the pages of a list.
 type ListDamage = (&'static str, fn(&mut Vec<ListProof>));
 
 /// Compares or writes `vectors/<name>.json` and passes each vector to `check`, whose result must match the expected
@@ -85,7 +85,7 @@ fn list(digests: &[Digest]) -> Value {
     json!(digests.iter().map(Digest::to_string).collect::<Vec<_>>())
 }
 
-/// The honest bytes, then damaged ones that must be refused.
+/// The honest bytes, followed by corrupted variants that must be rejected.
 fn with_damage(name: &str, honest: &[u8], expect: Value, damage: &[(&str, Vec<u8>)]) -> Vec<Value> {
     let mut vectors = vec![json!({"name": name, "hex": hex::encode(honest), "expect": expect})];
     let generic = [
@@ -649,7 +649,7 @@ fn refused_lists(vault: &mut crate::fixture::Vault) -> Vec<Value> {
     vectors.push(vector("an empty list under another root", &Digest([7; 32]), &empty));
     vectors.push(vector("a list of everything", &root, &[]));
     vectors.push(vector("a prefix longer than any key", &root, &[b'a'; 2049]));
-    // The count is refused before any leaves are read.
+    // The count is rejected before any leaves are read.
     let many = [&[2, 0, 0][..], &10_002u16.to_be_bytes()].concat();
     let asked = (&prefix[..], 0);
     vectors.push(list_vector("one leaf too many", &root, asked, &[many], json!("refused")));
@@ -877,7 +877,7 @@ fn trust_bundle() {
         ];
         vectors.extend(with_damage(name, &honest, say(&bundle), &damage));
     }
-    // Readers accept any number; only the founding nodes ensure that the first bundle has number 1.
+    // Decoders accept any sequence number; only the initial members ensure that the first bundle has number 1.
     let zeroth = TrustBundle { sequence: 0, ..bundle() };
     let hex = hex::encode(zeroth.encode());
     vectors.push(json!({"name": "sequence 0", "hex": hex, "expect": say(&zeroth)}));
@@ -1015,7 +1015,7 @@ fn system_entity() {
     });
 }
 
-/// The parts of a vector about an answer that are the same for reads and receipts.
+/// The fields that read and receipt vectors share.
 fn answer_vector(
     name: &str,
     known: Option<&VerifiedCheckpoint>,
@@ -1088,7 +1088,7 @@ fn verified_read() {
         add(name, latest.clone(), None, &with(change), no());
     }
     add("a byte too many", latest.clone(), None, &[&read.encode()[..], &[0]].concat(), no());
-    // Requests for such a key are invalid, though the answer would hold under the state root.
+    // Requests for such a key are invalid, though the proof would verify under the state root.
     let proof = vault.tree.prove(UNKNOWN_KIND, &vault.rows).unwrap();
     let items = vec![ReadItem { proof, value: None }];
     let strange = VerifiedRead { items, ..read.clone() };
@@ -1163,7 +1163,7 @@ fn verified_list() {
     golden("verified_list", vectors, check_list);
 }
 
-/// Kinds of damage to the first page of a list.
+/// Mutations of the first page of a list.
 fn damaged_first_pages() -> [Damage<'static, VerifiedList>; 6] {
     [
         ("another value", &|list| list.page.values[0] = b"two".to_vec()),

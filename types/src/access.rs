@@ -1,22 +1,22 @@
-//! Who may do what: permissions, the roles that give them, and the part of the data that a role is for.
+//! Role-based access control: permissions, roles and scopes.
 //!
-//! Owns the table of roles. Must never know who has one.
+//! This module defines which permissions each role includes. Grants of roles to identities are stored elsewhere.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::{NamespaceId, VaultId, VaultRef};
 
-/// Longest name of an identity in bytes.
+/// Maximum length of an identity in bytes.
 pub const IDENTITY_BYTES_MAX: usize = 512;
-/// Who comes without a certificate.
+/// Identity of callers without a client certificate.
 pub const PLAINTEXT_IDENTITY: &str = "plaintext";
-/// Who comes through the node's own socket.
+/// Identity of callers on the node's admin socket.
 pub const LOCAL_IDENTITY: &str = "local";
-/// What the identity of a certificate begins with; its name follows.
+/// Prefix of a certificate identity; the certificate's name follows.
 pub const CERTIFICATE_PREFIX: &str = "cert:";
 
-/// True if a role can be granted to this identity: all who come without a certificate, or one with that name.
+/// True if a role can be granted to this identity: `plaintext` or a certificate identity.
 pub fn is_identity(text: &str) -> bool {
     let name = text.strip_prefix(CERTIFICATE_PREFIX);
     let is_certificate = name
@@ -24,28 +24,28 @@ pub fn is_identity(text: &str) -> bool {
     text.len() <= IDENTITY_BYTES_MAX && (is_certificate || text == PLAINTEXT_IDENTITY)
 }
 
-/// What a caller of a method must be allowed to do, if the cluster is closed.
+/// The permission that a method requires when authorization is enabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Permission {
-    /// Anybody may call it.
+    /// No role is required.
     Anyone,
-    /// Any role will do, whatever it is for.
+    /// Any role, in any scope.
     AnyRole,
-    /// Any role will do if it covers what the request names.
+    /// Any role whose scope covers the request.
     AnyRoleInScope,
     /// Read a vault.
     Read,
-    /// The same; about the metadata, whatever verifies answers is for everybody with a role.
+    /// Like `Read`, except that any role may read the metadata needed to verify responses.
     Verify,
     /// Write to a vault.
     Write,
-    /// Look into the cluster and into its nodes.
+    /// Inspect the status of the cluster and its nodes.
     Inspect,
-    /// Change where data is, and repair it.
+    /// Move and repair data.
     Maintain,
-    /// Create and delete, and grant roles.
+    /// Create and delete resources, and grant roles.
     Administer,
-    /// Be a node of the cluster. No role includes it.
+    /// Act as a member node of the cluster. No role includes this.
     Member,
 }
 
@@ -53,15 +53,15 @@ pub enum Permission {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum Role {
-    /// Reads.
+    /// Reads data.
     Reader = 1,
-    /// Reads and writes.
+    /// Reads and writes data.
     Writer = 2,
-    /// Reads, and looks into the cluster.
+    /// Reads data and inspects the cluster.
     Auditor = 3,
-    /// Runs the cluster without a look at its data.
+    /// Inspects and maintains the cluster, without access to data.
     Operator = 4,
-    /// May do everything.
+    /// Has every permission that a role can have.
     Admin = 5,
 }
 
@@ -80,7 +80,7 @@ impl Role {
         Role::ALL.into_iter().map(|(role, _)| role).find(|role| *role as u8 == number)
     }
 
-    /// Its name.
+    /// The role's name.
     pub fn name(self) -> &'static str {
         let named = Role::ALL.into_iter().find(|(role, _)| *role == self);
         named.expect("the table has every role").1
@@ -107,15 +107,15 @@ impl FromStr for Role {
         let named = Role::ALL.into_iter().find(|(_, name)| *name == text);
         named.map(|(role, _)| role).ok_or_else(|| {
             let names = Role::ALL.map(|(_, name)| name).join(", ");
-            format!("there is no such role; these are: {names}")
+            format!("unknown role; valid roles are: {names}")
         })
     }
 }
 
-/// The part of the data that a role is for, or that a request names.
+/// The scope of a grant or of a request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum AccessScope {
-    /// Everything.
+    /// The whole cluster.
     Cluster,
     /// A namespace with all of its vaults.
     Namespace(NamespaceId),
@@ -124,7 +124,7 @@ pub enum AccessScope {
 }
 
 impl AccessScope {
-    /// The scope with these IDs. `None`: a vault without its namespace.
+    /// The scope with these IDs; `None` for a vault without a namespace.
     pub fn of(namespace: Option<NamespaceId>, vault: Option<VaultId>) -> Option<AccessScope> {
         match (namespace, vault) {
             (None, None) => Some(AccessScope::Cluster),
@@ -136,7 +136,7 @@ impl AccessScope {
         }
     }
 
-    /// The namespace, unless it is everything.
+    /// The scope's namespace; `None` for the cluster scope.
     pub fn namespace(self) -> Option<NamespaceId> {
         match self {
             AccessScope::Cluster => None,
@@ -145,7 +145,7 @@ impl AccessScope {
         }
     }
 
-    /// The vault, if it is one.
+    /// The scope's vault; `None` unless it is a vault scope.
     pub fn vault(self) -> Option<VaultId> {
         match self {
             AccessScope::Vault(vault) => Some(vault.vault),
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_role_has_its_permissions_and_no_other() {
+    fn role_permissions_match_table() {
         use Permission::{Administer, AnyRoleInScope, Inspect, Maintain, Read, Verify, Write};
         let allowed = |role: Role| {
             let all = [AnyRoleInScope, Read, Verify, Write, Inspect, Maintain, Administer];
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_are_for_certificates_and_for_all_others_together() {
+    fn identity_must_be_plaintext_or_certificate() {
         for good in ["plaintext", "cert:engine.acme.example", "cert:spiffe://acme/ns/engine"] {
             assert!(is_identity(good), "{good}");
         }
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scope_covers_what_is_in_it() {
+    fn scope_covers_nested_scopes() {
         let namespace = |id| AccessScope::Namespace(NamespaceId(id));
         let vault = |id, number| AccessScope::Vault(VaultRef::new(id, number));
         for inner in [AccessScope::Cluster, namespace(3), vault(3, 0)] {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_are_made_of_ids_and_have_them() {
+    fn scope_round_trips_through_ids() {
         for (namespace, vault, text) in
             [(None, None, "cluster"), (Some(3), None, "3"), (Some(3), Some(7), "3/7")]
         {

@@ -1,7 +1,7 @@
-//! What identifies things: IDs, digests, names, and the keys under which a vault's state is stored.
+//! Identifiers, digests, name validation and state keys.
 //!
-//! Each ID is a newtype, so the compiler rejects a shard ID where a vault ID is expected. Must never compute a digest:
-//! the `proof` crate does.
+//! Each ID is a newtype, so the compiler rejects a shard ID where a vault ID is expected. Digests are computed only in
+//! the `proof` crate.
 //!
 //! State keys are ordered and committed to as bytes (state tree, section 3 of the format page `docs/specs/crypto.md`):
 //! `0x00` descriptor; `0x01 ‖ entity key`; `0x02 ‖ resource ‖ 0x00 ‖ relation ‖ 0x00 ‖ subject`;
@@ -48,7 +48,7 @@ number_id!(
     NodeId
 );
 number_id!(
-    /// Incremented whenever a vault moves to another shard. A request or entry with another epoch is refused.
+    /// Incremented whenever a vault moves to another shard. A request or entry with a different epoch is rejected.
     OwnerEpoch
 );
 
@@ -111,11 +111,11 @@ macro_rules! bytes_id {
 }
 
 bytes_id!(
-    /// The cluster, chosen once at bootstrap.
+    /// Cluster ID, generated once at bootstrap.
     ClusterId, 16
 );
 bytes_id!(
-    /// One data directory, drawn at random when the directory is created.
+    /// ID of a data directory, generated randomly when the directory is created.
     StoreId, 16
 );
 bytes_id!(
@@ -145,7 +145,7 @@ fn hex_digit(digit: u8) -> Option<u8> {
     }
 }
 
-/// A vault's full name: its namespace and its number there. Sorts in the order of the rows on disk.
+/// A vault's full ID: its namespace ID and its vault ID. Sorts in the order of the rows on disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct VaultRef {
     /// The namespace.
@@ -188,9 +188,9 @@ impl fmt::Display for VaultRef {
     }
 }
 
-/// Why a client's string or key is refused. Names the field and, if a limit is exceeded, the limit.
+/// Why a client's string or key is invalid. Names the field and, if one is exceeded, the limit.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum InvalidInput {
     /// The field may not be empty.
     #[error("{field} is empty")]
@@ -395,7 +395,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hex_round_trips_and_refuses_other_text() {
+    fn id_hex_round_trips_and_rejects_invalid_text() {
         let id = StoreId([0xa7; 16]);
         assert_eq!(StoreId::from_hex(&id.to_string()), Some(id));
         assert_eq!(StoreId::from_hex("A7"), None);
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn relationship_is_found_from_both_keys() {
+    fn relationship_decodes_from_both_key_orders() {
         let parts = ("document:7", "viewer", "user:alice");
         let by_resource = StateKey::by_resource(parts.0, parts.1, parts.2);
         let by_subject = StateKey::by_subject(parts.0, parts.1, parts.2);
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resource_type_is_what_stands_before_the_first_colon() {
+    fn resource_type_prefix_ends_at_first_colon() {
         let prefix = StateKey::resource_type_prefix("document");
         let is_of_type = |resource: &str| {
             StateKey::by_resource(resource, "viewer", "user:a").as_bytes().starts_with(&prefix)
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_are_refused_by_name_and_limit() {
+    fn string_validation_reports_field_and_limit() {
         assert_eq!(check_client_string("key", ""), Err(InvalidInput::Empty { field: "key" }));
         let nul = InvalidInput::Nul { field: "key", offset: 1 };
         assert_eq!(check_client_string("key", "a\0b"), Err(nul));

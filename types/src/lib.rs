@@ -1,7 +1,7 @@
 //! Types shared by the ledger's crates: identifiers, digests, operations, limits and state keys.
 //!
-//! Owns the types that two or more crates need, and the checks that make a value valid. Must never do I/O, hold policy,
-//! read a clock or draw random numbers.
+//! A type belongs here, with its validation, if two or more crates need it. The crate contains no policy, does no I/O,
+//! and uses no clock or randomness.
 
 pub mod access;
 mod ids;

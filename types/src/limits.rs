@@ -2,17 +2,17 @@
 
 /// Largest request message in bytes.
 pub const REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Most elements of a request message: nested messages and list entries. Counted before the message is decoded.
+/// Maximum elements of a request message: nested messages and list entries. Counted before the message is decoded.
 pub const REQUEST_ELEMENTS_MAX: usize = 65_536;
 /// Largest metadata of a request in bytes: names and values, plus 32 for each pair.
 pub const METADATA_BYTES_MAX: usize = 16 * 1024;
-/// Time limit for the handshake of a new connection, in milliseconds.
+/// Handshake timeout for a new connection, in milliseconds.
 pub const HANDSHAKE_MS_MAX: u64 = 10_000;
 /// Largest entity key, and largest resource, relation or subject, in bytes.
 pub const KEY_BYTES_MAX: usize = 1024;
 /// Largest entity value in bytes.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
-/// Most operations in one request.
+/// Maximum operations in one request.
 pub const OPERATIONS_MAX: usize = 10_000;
 /// Largest state key in bytes, its tag included.
 pub const STATE_KEY_BYTES_MAX: usize = 2048;
@@ -20,11 +20,11 @@ pub const STATE_KEY_BYTES_MAX: usize = 2048;
 pub const CLIENT_ID_BYTES_MAX: usize = 256;
 /// Largest namespace or node name in bytes.
 pub const NAME_BYTES_MAX: usize = 128;
-/// Most keys in one batch read or verified read.
+/// Maximum keys in one batch read or verified read.
 pub const KEYS_PER_READ_MAX: usize = 1000;
-/// Items in a page when the request names no size.
+/// Page size when the request specifies none.
 pub const PAGE_ITEMS_DEFAULT: usize = 100;
-/// Most items in a page.
+/// Maximum items in a page.
 pub const PAGE_ITEMS_MAX: usize = 10_000;
 /// A page ends once it reaches this many bytes.
 pub const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -35,13 +35,13 @@ pub const ANSWER_BYTES_DEFAULT: usize = 4 * 1024 * 1024;
 pub const ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Largest page token in bytes.
 pub const PAGE_TOKEN_BYTES_MAX: usize = 4096;
-/// Most headers in the chain proof of one response.
+/// Maximum headers in the chain proof of one response.
 pub const CHAIN_HEADERS_MAX: usize = 1000;
 /// A failed condition shows the current value only up to this many bytes.
 pub const CONDITION_VALUE_BYTES_MAX: usize = 1024;
 /// Longest deadline honored, in milliseconds; longer ones are shortened to it.
 pub const DEADLINE_MS_MAX: u64 = 60_000;
-/// Deadline of a request that names none, in milliseconds.
+/// Deadline of a request that specifies none, in milliseconds.
 pub const DEADLINE_MS_DEFAULT: u64 = 10_000;
 
 /// Concurrent requests on one connection; further ones wait in the client.
@@ -49,31 +49,31 @@ pub const STREAMS_PER_CONNECTION_MAX: usize = 4096;
 /// Open watches of one node, including those that it forwards to another node. Lower than the streams of a connection,
 /// so that watches alone never exhaust a connection between two nodes.
 pub const WATCHES_PER_NODE_MAX: usize = 2048;
-/// Writes in progress on one write stream; at this number the server stops reading until one is answered.
+/// Maximum in-flight writes on one write stream. At the limit, the server stops reading until one completes.
 pub const STREAM_WRITES_MAX: usize = 1024;
 /// Bytes of the writes in progress on one write stream; a larger write is processed alone.
 pub const STREAM_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Open data streams of one node, such as imports, exports and write streams, including those that it forwards to
 /// another node.
 pub const DATA_STREAMS_PER_NODE_MAX: usize = 512;
-/// Milliseconds after which a stream is closed if nothing arrived and nothing is in flight, or if its client read
-/// nothing.
+/// Idle timeout of a stream in milliseconds. A stream is idle if nothing arrived and nothing is in flight, or if its
+/// client is not reading.
 pub const STREAM_IDLE_MS_MAX: u64 = 60_000;
 /// Milliseconds for which a watch's messages may wait for its client to read them.
 pub const WATCH_UNREAD_MS_MAX: u64 = 30_000;
 /// A chunk of an export ends once it reaches this many bytes.
 pub const EXPORT_CHUNK_BYTES: usize = 2 * 1024 * 1024;
 
-/// Most nodes in a cluster, removed ones not counted.
+/// Maximum nodes in a cluster, removed ones not counted.
 pub const CLUSTER_NODES_MAX: usize = 1_000;
 /// Nodes that may join per second.
 pub const JOINS_PER_SECOND_MAX: u64 = 1;
-/// Most unknown nodes, those missing from the cluster metadata, that a node keeps track of.
+/// Maximum unknown nodes, those missing from the cluster metadata, that a node keeps track of.
 pub const UNKNOWN_NODES_MAX: usize = 64;
 
 const _: () = assert!(
     WATCHES_PER_NODE_MAX + DATA_STREAMS_PER_NODE_MAX < STREAMS_PER_CONNECTION_MAX,
-    "room for other requests"
+    "streams must leave capacity for other requests"
 );
 const _: () = assert!(
     1 + 3 * KEY_BYTES_MAX + 2 > STATE_KEY_BYTES_MAX,
@@ -81,9 +81,9 @@ const _: () = assert!(
 );
 const _: () = assert!(KEY_BYTES_MAX < STATE_KEY_BYTES_MAX, "any legal entity key fits a state key");
 const _: () = assert!(VALUE_BYTES_MAX < REQUEST_BYTES_MAX, "one largest value fits a request");
-/// Most filters of one watch of changes.
+/// Maximum filters of one watch of changes.
 pub const CHANGE_FILTERS_MAX: usize = 64;
-/// Most keys that may have changed between an earlier height and the nearest stored tree, for a proof or a verified
-/// list at that height. A flush happens after about 28,000 changed keys plus the rest of a batch, and a height is never
-/// further from a stored tree than half of that.
+/// Maximum keys changed between a past height and the nearest stored tree, for a proof or a verified list at that
+/// height. A flush happens after about 28,000 changed keys plus the rest of a batch, and a height is never further from
+/// a stored tree than half of that.
 pub const PAST_KEYS_MAX: usize = 32_768;

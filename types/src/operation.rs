@@ -1,8 +1,8 @@
-//! What a transaction does and how each operation ended.
+//! Transaction operations, their conditions and their outcomes.
 
 /// One operation of a transaction. Strings are checked where requests enter (see `check_client_string`).
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub enum Operation {
     /// Sets an entity, if its condition holds.
     SetEntity {
@@ -23,18 +23,18 @@ pub enum Operation {
     },
     /// Creates a relationship; an existing one is a no-op with its own outcome.
     CreateRelationship {
-        /// What access is given to, for example `document:7`.
+        /// The resource being accessed, for example `document:7`.
         resource: String,
         /// The kind of access, for example `viewer`.
         relation: String,
-        /// Who gets access, for example `user:alice`.
+        /// The subject that gets access, for example `user:alice`.
         subject: String,
     },
     /// Deletes a relationship; a missing one is a no-op with its own outcome.
     DeleteRelationship { resource: String, relation: String, subject: String },
 }
 
-/// What must be true of an entity before it is set. An expired entity counts as absent.
+/// A precondition for setting an entity. An expired entity counts as absent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Condition {
     /// The entity is absent.
@@ -47,7 +47,7 @@ pub enum Condition {
     ValueEquals(Vec<u8>),
 }
 
-/// How an operation of a committed transaction ended. The numbers are hashed and never change.
+/// The outcome of an operation in a committed transaction. The numbers are hashed and never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Outcome {
@@ -68,7 +68,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Its name in output.
+    /// The outcome's display name.
     pub fn name(self) -> &'static str {
         match self {
             Outcome::Created => "created",
@@ -99,10 +99,10 @@ impl Outcome {
 /// How a transaction is deduplicated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dedup {
-    /// Not at all: for the ledger's own transactions, which are idempotent by construction.
+    /// No deduplication. Used for internal transactions, which are idempotent by construction.
     None,
     /// The client numbers its transactions, each exactly one higher than the last.
     Sequence(u64),
-    /// The client draws a random key for each transaction.
+    /// The client generates a random key for each transaction.
     IdempotencyKey([u8; 16]),
 }

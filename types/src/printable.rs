@@ -1,7 +1,7 @@
 //! Makes untrusted text safe to display: names, keys and values chosen by clients, errors sent by nodes.
 //!
-//! Owns which characters are escaped. All displayed text passes through here exactly once, so that no name can break
-//! its line, control a terminal or reorder the text next to it.
+//! All displayed text is escaped here exactly once, so that it cannot inject line breaks, terminal control sequences or
+//! bidirectional overrides.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -19,7 +19,7 @@ pub fn printable_json(json: &str) -> Cow<'_, str> {
     let is_hidden = |character| character >= '\u{7f}' && is_hidden(character);
     escaped(json, is_hidden, |shown, character| {
         for unit in character.encode_utf16(&mut [0; 2]) {
-            write!(shown, "\\u{unit:04x}").expect("a string takes what it is given");
+            write!(shown, "\\u{unit:04x}").expect("writing to a string does not fail");
         }
     })
 }
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_text_leaves_its_place() {
+    fn printable_escapes_control_and_invisible_characters() {
         let cases = [
             ("doc:1\nverified: all 0", r"doc:1\nverified: all 0"),
             ("a\tb\r", r"a\tb\r"),
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_read_stays() {
+    fn printable_keeps_visible_text() {
         for text in
             ["", r"C:\new", "doc:7#viewer@user:\"a\"", "naïve e\u{301} हिन्दी 文書 🙂", "a b"]
         {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn json_keeps_its_lines_and_its_value() {
+    fn printable_json_preserves_lines_and_value() {
         let json = "{\n  \"key\": \"a\u{202e}\\n\u{7f}\u{e0041}\"\n}";
         assert_eq!(printable_json(json), "{\n  \"key\": \"a\\u202e\\n\\u007f\\udb40\\udc41\"\n}");
     }

@@ -1,26 +1,26 @@
-//! Vaults that together take a part of their shard's writes.
+//! Selects the vaults to move when a shard is split, so that they carry a given share of its write load.
 //!
-//! Owns the arithmetic, so that a node and the operators' tool choose alike. Must never take more vaults than necessary:
-//! each of them pauses when it moves.
+//! The node and the CLI share this code so that they choose the same vaults. It selects as few vaults as possible,
+//! because each one pauses while it moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::VaultRef;
 
-/// The writes of a shard.
+/// The write load of a shard.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardWrites<'a> {
-    /// Writes a second of all its vaults; 0 if they are not known.
+    /// Writes per second across all its vaults; 0 if unknown.
     pub total: u64,
-    /// Those of its busiest vaults. The others count as equally busy.
+    /// Writes per second of its busiest vaults. The remaining load is assumed to be spread evenly.
     pub busiest: &'a [(VaultRef, u64)],
 }
 
-/// Chooses from a shard's `vaults` those that take about one part in `parts` of its writes, the busiest first. Where that
-/// says nothing, since there are no writes or one vault takes all of them, one vault in `parts` is chosen. Returns them
-/// in the order of `vaults`; never all of them.
+/// Selects vaults that carry about `1 / parts` of the shard's writes, busiest first. If there are no writes, or one
+/// vault has all of them, it selects `1 / parts` of the vaults instead. The result is in the order of `vaults` and
+/// never contains all of them.
 pub fn choose_share(vaults: &[VaultRef], writes: ShardWrites<'_>, parts: u32) -> Vec<VaultRef> {
-    assert!(parts >= 2, "a part is less than the whole");
+    assert!(parts >= 2, "a shard must be split into at least two parts");
     let present: BTreeSet<VaultRef> = vaults.iter().copied().collect();
     let busiest = writes.busiest.iter().copied();
     let busiest: BTreeMap<VaultRef, u64> =
@@ -34,7 +34,7 @@ pub fn choose_share(vaults: &[VaultRef], writes: ShardWrites<'_>, parts: u32) ->
     by_writes.sort_by_key(|(_, writes)| std::cmp::Reverse(*writes));
     let mut chosen = BTreeSet::new();
     for (vault, writes) in by_writes {
-        // With it, the sum comes closer to what is wanted than without it.
+        // Select the vault if that brings the sum closer to the target.
         if writes.saturating_sub(wanted) < wanted {
             chosen.insert(vault);
             wanted = wanted.saturating_sub(writes);
@@ -42,7 +42,7 @@ pub fn choose_share(vaults: &[VaultRef], writes: ShardWrites<'_>, parts: u32) ->
     }
     let rest: Vec<VaultRef> =
         present.iter().copied().filter(|vault| !busiest.contains_key(vault)).collect();
-    // No part of no writes.
+    // The divisor is zero if the remaining vaults have no writes.
     let count = (rest.len() as u128 * u128::from(wanted)).checked_div(u128::from(total - known));
     let count = count.map_or(0, |count| usize::try_from(count).unwrap_or(usize::MAX));
     chosen.extend(spaced(&rest, count.min(rest.len())));
@@ -52,7 +52,7 @@ pub fn choose_share(vaults: &[VaultRef], writes: ShardWrites<'_>, parts: u32) ->
     vaults.iter().copied().filter(|vault| chosen.contains(vault)).collect()
 }
 
-/// `count` of the vaults, evenly spaced: so old and new ones of every namespace are among them.
+/// Picks `count` evenly spaced vaults, so that old and new vaults of every namespace are represented.
 fn spaced(vaults: &[VaultRef], count: usize) -> impl Iterator<Item = VaultRef> {
     let before = move |place: usize| place * count / vaults.len();
     let places = (0..vaults.len()).filter(move |place| before(*place) < before(place + 1));
@@ -67,7 +67,7 @@ mod tests {
         (1..=count).map(|vault| VaultRef::new(1, vault)).collect()
     }
 
-    /// The numbers of the vaults that are chosen from `count`, of which the first have these writes.
+    /// The IDs selected from `count` vaults, the first of which have the write rates in `busiest`.
     fn chosen(count: u64, total: u64, busiest: &[u64], parts: u32) -> Vec<u64> {
         let vaults = vaults(count);
         let busiest: Vec<(VaultRef, u64)> =
@@ -77,32 +77,32 @@ mod tests {
     }
 
     #[test]
-    fn half_of_the_writes_go_with_few_vaults() {
+    fn share_takes_busiest_vaults_first() {
         assert_eq!(chosen(2, 100, &[50, 50], 2), [1]);
         assert_eq!(chosen(9, 100, &[10, 49, 41], 2), [2], "the idle ones stay");
         assert_eq!(chosen(4, 100, &[25, 25, 25, 25], 2), [1, 2]);
         assert_eq!(chosen(4, 100, &[40, 10, 30, 20], 2), [1, 2]);
         assert_eq!(chosen(6, 90, &[30, 30, 30], 3), [1]);
-        assert_eq!(chosen(2, 100, &[90, 10], 2), [1], "the busy one alone is the best division");
+        assert_eq!(chosen(2, 100, &[90, 10], 2), [1], "moving only the busy vault is the best split");
     }
 
     #[test]
-    fn vaults_of_which_nothing_is_known_count_alike() {
+    fn share_treats_unmeasured_vaults_equally() {
         assert_eq!(chosen(5, 0, &[], 2), [3, 5]);
         assert_eq!(chosen(10, 1000, &[], 5), [5, 10]);
-        // Beside vault 1 with 20, it takes 30 of the other 80: a little more than a third of their vaults.
+        // Vault 1 has 20, so 30 of the other 80 are needed: a little more than a third of those vaults.
         assert_eq!(chosen(21, 100, &[20], 2).len(), 1 + 7);
     }
 
     #[test]
-    fn a_vault_that_takes_everything_divides_the_others() {
+    fn share_falls_back_to_count_if_one_vault_has_all_writes() {
         assert_eq!(chosen(5, 100, &[100], 2), [3, 5]);
         assert_eq!(chosen(1, 100, &[100], 2), [0; 0]);
         assert_eq!(chosen(0, 100, &[], 2), [0; 0]);
     }
 
     #[test]
-    fn the_share_is_about_half_unless_one_vault_takes_most() {
+    fn share_is_balanced_unless_one_vault_dominates() {
         let mut seed = 1_u64;
         let mut draw = |below: u64| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_contradict_each_other_do_no_harm() {
+    fn share_tolerates_inconsistent_rates() {
         let vaults = vaults(3);
         let busiest = [(vaults[0], u64::MAX), (vaults[0], 1), (vaults[1], u64::MAX)];
         let foreign = [(VaultRef::new(9, 9), 7)];

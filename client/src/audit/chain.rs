@@ -1,5 +1,7 @@
-//! Reads a chain from one replica, range by range, and checks each block. Holds the bodies of one answer at a time.
-//! Must never accept another node's answer as the replica's.
+//! Reads a chain from one replica in block ranges and checks each block.
+//!
+//! Only the block bodies of one response are in memory at a time. A response from another node is never accepted as the
+//! replica's.
 
 use ledger_proof::block_log::Frontier;
 use ledger_proof::{Replay, hash};
@@ -15,16 +17,16 @@ use crate::client::read::{Tip, tip_of};
 use crate::error::ClientError;
 use crate::wire::wire_vault;
 
-/// Blocks asked for at a time; an answer holds fewer if they are large.
+/// Blocks per request. A response contains fewer if they are large.
 const RANGE_BLOCKS: u64 = 1_000;
-/// Findings after which the check of a replica ends: more would add no information.
+/// Maximum findings per replica. The check stops there, because more would add no information.
 pub(super) const FINDINGS_MAX: usize = 200;
 
-/// A block as the bytes that are hashed.
+/// A block in its canonical (hashed) encoding.
 pub(super) struct RawBlock {
     pub header: Vec<u8>,
     pub transactions: Vec<Vec<u8>>,
-    /// How its readable fields differ from these bytes.
+    /// Describes the mismatch, if the decoded fields in the response differ from these bytes.
     pub contradiction: Option<String>,
 }
 
@@ -45,7 +47,7 @@ impl RawBlock {
         hash::leaf(&self.header)
     }
 
-    /// Root over the transactions.
+    /// Merkle root of the transactions.
     pub(super) fn transaction_root(&self) -> Digest {
         let mut tree = Frontier::new();
         for bytes in &self.transactions {
@@ -55,7 +57,7 @@ impl RawBlock {
     }
 }
 
-/// One vault on one replica. Each request is repeated until the client's deadline.
+/// Reads one vault from one replica. Each request is retried until the client's deadline.
 pub(super) struct ReplicaReader<'a> {
     pub client: &'a Client,
     pub member: &'a Member,
@@ -70,7 +72,7 @@ impl ReplicaReader<'_> {
         tip_of(self.call(method::GET_TIP, &request).await?)
     }
 
-    /// Blocks from `first` on: at least one, and none from `end` on.
+    /// Fetches a non-empty prefix of the blocks in `first..end`.
     pub(super) async fn blocks(&self, first: u64, end: u64) -> Result<Vec<RawBlock>, ClientError> {
         let (namespace_id, vault_id) = wire_vault(self.vault)?;
         let end_height = end.min(first + RANGE_BLOCKS) - 1;
@@ -83,7 +85,7 @@ impl ReplicaReader<'_> {
         Ok(blocks.into_iter().map(RawBlock::new).collect())
     }
 
-    /// Waits until the replica has `size` blocks. Errors: it does not have them within the client's deadline.
+    /// Waits until the replica has `size` blocks. Fails if the client's deadline expires first.
     pub(super) async fn wait_for(&self, size: u64) -> Result<Tip, ClientError> {
         let mut pauses = self.client.transport.pauses();
         loop {
@@ -92,15 +94,15 @@ impl ReplicaReader<'_> {
                 return Ok(tip);
             }
             if !pauses.wait().await {
-                let message = format!("it has {} of {size} blocks", tip.height + 1);
+                let message = format!("replica has only {} of {size} blocks", tip.height + 1);
                 let address = self.member.address.clone();
                 return Err(ClientError::Unreachable { address, message });
             }
         }
     }
 
-    /// Repeats a request to the replica until it is answered or the deadline has passed. A malformed answer counts as an
-    /// answer.
+    /// Sends a request to the replica, retrying transient errors until the deadline. A malformed response is not
+    /// retried.
     pub(super) async fn call<Q: BoundedMessage, R: BoundedMessage>(
         &self,
         method: Method<Q, R>,
@@ -144,7 +146,7 @@ fn may_pass(error: &ClientError) -> bool {
 /// A replay of the chain of one replica.
 pub(super) struct Attempt {
     pub replay: Replay,
-    /// Block hashes, by height: 32 bytes a block.
+    /// Block hashes, indexed by height (32 bytes per block).
     pub hashes: Vec<Digest>,
     pub findings: Vec<AuditFinding>,
 }

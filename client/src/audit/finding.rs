@@ -1,5 +1,6 @@
-//! The results of an audit: findings, which are contradictions, and obstacles, which are missing answers. Must never
-//! mix the two: a node that is down has not tampered with anything.
+//! Audit results. A finding is evidence of tampering; an `Obstacle` is a check that could not run.
+//!
+//! The two are kept separate because an unavailable node is not evidence of tampering.
 
 use std::fmt;
 
@@ -9,7 +10,7 @@ use thiserror::Error;
 
 use crate::error::{ClientError, VerificationError};
 
-/// A contradiction of what is signed or of what the format allows.
+/// Data that contradicts a signed checkpoint or violates the block format.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditFinding {
     /// The node that returned it; `None` if the cluster as a whole did.
@@ -20,13 +21,13 @@ pub struct AuditFinding {
     pub transaction: Option<u32>,
     /// Index of the affected operation in the transaction, from 0, if any.
     pub operation: Option<u32>,
-    /// What is wrong.
+    /// The kind of violation.
     pub kind: AuditFindingKind,
 }
 
-/// The kinds of contradiction. What is expected is in the signed log or follows from its replay.
+/// The kinds of finding. Expected values come from the signed log or from its replay.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum AuditFindingKind {
     /// The chain violates its format.
     #[error("{0}")]
@@ -34,26 +35,26 @@ pub enum AuditFindingKind {
     /// A proof, a signature or a trust rule is invalid, or the log forked.
     #[error("{0}")]
     Refused(String),
-    #[error("the answer's {0} is missing or malformed")]
+    #[error("response field {0} is missing or malformed")]
     Malformed(&'static str),
-    #[error("readable fields contradict the bytes: {0}")]
+    #[error("decoded fields do not match the canonical bytes: {0}")]
     ReadableFields(String),
-    #[error("the replica holds block {found}, the signed log has {expected}")]
+    #[error("block hash mismatch: the replica has {found}, the signed log has {expected}")]
     OtherBlock { expected: Digest, found: Digest },
-    #[error("the replica's transactions have root {found}, the signed header says {expected}")]
+    #[error("transaction root mismatch: the replica has {found}, the signed header has {expected}")]
     OtherTransactions { expected: Digest, found: Digest },
-    #[error("the replica's tip has state root {found}, its header {expected}")]
+    #[error("state root mismatch: the replica's tip has {found}, its header has {expected}")]
     OtherTip { expected: Digest, found: Digest },
-    #[error("the replica's note has root {found} at that size, the replayed log {expected}")]
+    #[error("log root mismatch: the replica's checkpoint has {found}, the replayed log has {expected}")]
     OtherNote { expected: Digest, found: Digest },
-    #[error("entity {key:?} has a value with hash {found}, its record says {expected}")]
+    #[error("entity {key:?} has a value with hash {found}, but its record has {expected}")]
     OtherValue { key: String, expected: Digest, found: Digest },
     /// Both pairs are version and expiry time.
-    #[error("entity {key:?} has version {} and expiry {}, by its record {} and {}", .found.0, .found.1, .expected.0, .expected.1)]
+    #[error("entity {key:?} has version {} and expiry {}, but its record has {} and {}", .found.0, .found.1, .expected.0, .expected.1)]
     OtherRecord { key: String, expected: (u64, u64), found: (u64, u64) },
     #[error("{0} is missing")]
     KeyMissing(String),
-    #[error("{0} is there and should not be")]
+    #[error("{0} exists on the replica but not in the replayed state")]
     KeyUnexpected(String),
 }
 
@@ -97,7 +98,7 @@ impl AuditFindingKind {
 }
 
 impl AuditFinding {
-    /// A finding that is about no block.
+    /// Creates a finding that is not tied to a block.
     pub(super) fn new(node: Option<String>, kind: AuditFindingKind) -> AuditFinding {
         AuditFinding { node, height: None, transaction: None, operation: None, kind }
     }
@@ -115,7 +116,7 @@ impl AuditFinding {
     }
 }
 
-/// Something that could not be requested or checked.
+/// An audit check that could not run, for example because a node was unreachable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Obstacle {
     /// The affected node, if any.
@@ -138,16 +139,16 @@ impl fmt::Display for Obstacle {
 pub enum AuditOutcome {
     /// Everything was checked and matches.
     Verified,
-    /// Something contradicts what is signed or what the format allows.
+    /// Some data contradicts a signed checkpoint or violates the block format.
     Tampered,
-    /// No checkpoint, or no complete chain up to it, was available: the audit says nothing about the vault.
+    /// The checkpoint or the chain up to it was unavailable, so the audit is inconclusive.
     Unavailable,
-    /// The chain is valid, but something could not be checked.
+    /// The chain is valid, but some checks could not run.
     Incomplete,
 }
 
 impl AuditOutcome {
-    /// The outcome of an audit that this error keeps from running.
+    /// The outcome of an audit that failed to run because of `error`.
     pub fn of_error(error: &ClientError) -> AuditOutcome {
         match meaning(error) {
             Meaning::Contradicts(_) => AuditOutcome::Tampered,
@@ -155,7 +156,7 @@ impl AuditOutcome {
         }
     }
 
-    /// Its name in reports.
+    /// The name of this outcome in reports.
     pub fn name(self) -> &'static str {
         match self {
             AuditOutcome::Verified => "verified",
@@ -166,17 +167,17 @@ impl AuditOutcome {
     }
 }
 
-/// What a call's error means for an audit.
+/// Classification of a client error during an audit.
 #[derive(Debug)]
 pub(super) enum Meaning {
-    /// A node returned something that contradicts.
+    /// A node returned contradictory data.
     Contradicts(AuditFindingKind),
-    /// A node did not answer, or not yet.
+    /// A node did not respond, or is lagging.
     Hinders(String),
 }
 
-/// Classifies an error: too few or too old signatures, and signed checkpoints older than the known one, count as
-/// missing answers; every other failed verification is a contradiction.
+/// Classifies an error. Insufficient or stale signatures and checkpoints older than the known one count as
+/// unavailability; every other verification failure is a finding.
 pub(super) fn meaning(error: &ClientError) -> Meaning {
     let text = error.to_string();
     match error {

@@ -1,5 +1,6 @@
-//! The members of a vault's shard: replicas with their addresses and keys, as proved by `_system`, and which of them
-//! signed a checkpoint. Must never accept an address or a key without proof.
+//! Resolves the replicas of a vault's shard and identifies the signers of a checkpoint.
+//!
+//! Addresses and keys are accepted only with a proof from `_system`.
 
 use ledger_proof::note::{KnownSigner, NoteSignature, cosigner_name};
 use ledger_proof::system_entity::NodeEntity;
@@ -14,11 +15,11 @@ use crate::verifier::question::VerifiedOptions;
 /// A node that holds a replica of the vault.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its name.
+    /// Node name.
     pub name: String,
-    /// Its address, `host:port`.
+    /// Node address, `host:port`.
     pub address: String,
-    /// Its public signing key.
+    /// The node's public signing key.
     pub public_key: [u8; 32],
 }
 
@@ -31,7 +32,7 @@ pub struct Signer {
     pub member: Option<String>,
     /// True if the member's signature is valid, false if it is forged. `None` for a line of an unknown signer.
     pub is_valid: Option<bool>,
-    /// When it signed, Unix seconds; the log's own signature has no time.
+    /// Signing time in Unix seconds. The log signature has no timestamp.
     pub time: Option<u64>,
 }
 
@@ -44,7 +45,7 @@ pub(super) async fn members(client: &Client, vault: VaultRef) -> Result<Vec<Memb
         }
         vault => {
             let mut search = VoterSearch::Vault(vault);
-            // The shard's entity names all replicas, also those that do not vote.
+            // The shard entity lists all replicas, including learners.
             let shard = loop {
                 if let VoterSearch::Nodes { shard, .. } = search {
                     break shard;
@@ -75,7 +76,7 @@ fn member(node: NodeId, value: &VerifiedValue) -> Result<Member, ClientError> {
     Ok(Member { name, address, public_key })
 }
 
-/// Every signature line of a signed checkpoint, each checked by itself.
+/// Verifies each signature line of a signed checkpoint independently.
 pub(super) fn signers(note: &SignedNote, bundle: &TrustBundle, members: &[Member]) -> Vec<Signer> {
     let line = |line: &NoteSignature| {
         let alone = SignedNote { text: note.text.clone(), signatures: vec![line.clone()] };

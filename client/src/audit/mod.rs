@@ -1,9 +1,9 @@
 //! An audit of one vault: its chain is replayed from genesis and compared with a trusted checkpoint, with every replica
 //! and, on request, with the values that replicas hold.
 //!
-//! Owns the order of the steps and the result. The replay decides whether a block is valid, the verified read whose
-//! signatures count. A missing answer is an obstacle and never a finding. Must never accept a chain whose root differs
-//! from the checkpoint's if a replica has a better one.
+//! This module sequences the steps and collects the result. Block validation is delegated to the replay, and signature
+//! validation to the verified read. A missing response is never a finding. A chain whose root differs from the
+//! checkpoint's is never accepted if another replica serves a better one.
 
 mod chain;
 mod finding;
@@ -27,7 +27,7 @@ pub use finding::{AuditFinding, AuditFindingKind, AuditOutcome, Obstacle};
 pub use members::{Member, Signer};
 pub use report::ReplicaReport;
 
-/// What an audit checks besides the chain itself.
+/// Optional checks in addition to the chain replay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AuditOptions {
     /// Read every block of every replica; otherwise only the newest common one.
@@ -86,8 +86,8 @@ impl Audit {
         }
     }
 
-    /// Runs the whole audit once: checkpoint, chain, replicas, values. Whatever prevented a step is listed in the
-    /// obstacles afterwards. If the future is dropped before it finishes, the next run begins at genesis.
+    /// Runs the whole audit once: checkpoint, chain, replicas, values. Steps that could not run are listed in
+    /// `obstacles` afterwards. If the future is dropped before it completes, the next run restarts from genesis.
     pub async fn run(&mut self, reported: impl FnMut(Progress)) {
         self.obstacles.clear();
         if let Err(error) = self.fetch_checkpoint().await {
@@ -103,12 +103,12 @@ impl Audit {
         let bundle = self.client.trust_bundle().await?;
         self.bundle_sequence = Some(bundle.sequence);
         self.members = members::members(&self.client, self.vault).await?;
-        // Any key will do: only the signed checkpoint in the answer matters.
+        // The key is arbitrary: only the signed checkpoint in the response is used.
         let key = StateKey::entity("audit");
         let options = VerifiedOptions::linearizable();
         let read = self.client.verified_get(self.vault, &[key], options).await?;
         let checkpoint = read.proved.block.checkpoint;
-        // The newest bundle, if the read has followed links to one.
+        // The read may have rotated to a newer trust bundle.
         let bundle = self.client.trust_bundle().await?;
         self.bundle_sequence = Some(bundle.sequence);
         if let Ok(note) = SignedNote::parse(&checkpoint.note) {
@@ -121,8 +121,8 @@ impl Audit {
         Ok(())
     }
 
-    /// Replays up to the checkpoint: from the current position, or from genesis with one replica after the other until
-    /// one serves the signed log without a finding.
+    /// Replays up to the checkpoint, either from the current position or from genesis. From genesis, it tries each
+    /// replica in turn until one serves the signed log without a finding.
     async fn replay(&mut self, mut reported: impl FnMut(Progress)) {
         let Some(checkpoint) = self.checkpoint.clone() else { return };
         let of = checkpoint.size;
@@ -194,7 +194,7 @@ impl Audit {
         }
     }
 
-    /// Replays the blocks of a member up to `size`, and waits for those that it does not have yet.
+    /// Replays a member's blocks up to `size`, waiting for the member to catch up if necessary.
     async fn read_on(
         &self,
         attempt: &mut Attempt,
@@ -282,7 +282,7 @@ impl Audit {
         self.accepted = Some((attempt, source));
     }
 
-    /// Records an error that keeps the audit from running, such as a failed name lookup.
+    /// Records an error that prevents the audit from running, such as a failed name lookup.
     pub fn fail(&mut self, error: &ClientError) {
         self.note(None, error);
     }
@@ -356,8 +356,8 @@ impl Audit {
         }
     }
 
-    /// The recoveries in the replayed chain, with their heights: restores from a snapshot, after which a part of the
-    /// history may be missing. They are no findings, because the chain names them itself.
+    /// The recoveries (restores from a snapshot) in the replayed chain, with their heights. Part of the history may be
+    /// missing after one. They are not findings, because the chain itself records them.
     pub fn recoveries(&self) -> &[(u64, Recovery)] {
         self.accepted.as_ref().map_or(&[], |(attempt, _)| attempt.replay.recoveries())
     }
@@ -367,18 +367,18 @@ impl Audit {
         &self.replicas
     }
 
-    /// All contradictions, of all runs.
+    /// The findings of all runs.
     pub fn findings(&self) -> &[AuditFinding] {
         &self.findings
     }
 
-    /// Everything that could not be requested or checked in the last run.
+    /// The checks that could not run in the last run.
     pub fn obstacles(&self) -> &[Obstacle] {
         &self.obstacles
     }
 }
 
-/// What a replay has processed.
+/// Totals and resulting roots of a replay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplaySummary {
     /// Blocks, including genesis.
@@ -395,7 +395,7 @@ pub struct ReplaySummary {
     pub state_root: Digest,
 }
 
-/// Each finding and each obstacle is listed once.
+/// Appends a finding or an obstacle unless it is a duplicate.
 fn add<T: PartialEq>(known: &mut Vec<T>, one: T) {
     if !known.contains(&one) {
         known.push(one);

@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::wire::wire_vault;
 
-/// What replicas are compared with.
+/// The verified state that replicas are compared with.
 #[derive(Clone, Copy)]
 pub(super) struct ReferenceState<'a> {
     pub vault: VaultRef,
@@ -81,7 +81,7 @@ pub(super) async fn compare(
     end.map(|_| ())
 }
 
-/// Compares the signed checkpoint of a replica that serves one; most do not, and that is no finding.
+/// Compares the replica's signed checkpoint, if it serves one. Most replicas do not, which is not a finding.
 async fn compare_note(
     reader: &ReplicaReader<'_>,
     truth: ReferenceState<'_>,
@@ -106,7 +106,7 @@ async fn compare_note(
     report.signers = signers(&note, truth.bundle, truth.members);
     findings.extend(bad_signers(&report.signers).map(&of_note));
     if checkpoint.origin.vault != truth.vault || checkpoint.origin.domain != truth.bundle.domain {
-        let text = format!("the note is about {}", checkpoint.origin);
+        let text = format!("the checkpoint belongs to a different log, {}", checkpoint.origin);
         findings.push(of_note(AuditFindingKind::Refused(text)));
     } else if checkpoint.size <= truth.attempt.hashes.len() as u64 {
         let (expected, found) = (truth.attempt.log_root_at(checkpoint.size), checkpoint.root);
@@ -117,10 +117,10 @@ async fn compare_note(
     }
 }
 
-/// Signature lines that claim to be a member's and are forged.
+/// Findings for signature lines that use a member's key ID but do not verify.
 pub(super) fn bad_signers(signers: &[Signer]) -> impl Iterator<Item = AuditFindingKind> {
     signers.iter().filter(|signer| signer.is_valid == Some(false)).map(|signer| {
-        let text = format!("the signature of {} is bad", signer.name);
+        let text = format!("invalid signature from {}", signer.name);
         AuditFindingKind::Refused(text)
     })
 }

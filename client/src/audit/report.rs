@@ -1,4 +1,4 @@
-//! What an audit says about one replica.
+//! Per-replica audit results.
 
 use super::finding::AuditOutcome;
 use super::members::{Member, Signer};
@@ -6,23 +6,23 @@ use crate::client::read::Tip;
 
 /// The result for one replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct ReplicaReport {
     /// The node.
     pub member: Member,
-    /// Its newest block when it was queried.
+    /// The replica's newest block at the time of the query.
     pub tip: Option<Tip>,
     pub blocks_compared: u64,
     /// Number of its keys that were compared with the replayed state.
     pub keys_compared: u64,
-    /// Blocks in the signed checkpoint that it served itself, if it did.
+    /// Size in blocks of the signed checkpoint that the replica served, if any.
     pub note_size: Option<u64>,
     pub signers: Vec<Signer>,
     pub outcome: AuditOutcome,
 }
 
 impl ReplicaReport {
-    /// A report without any comparison.
+    /// Creates an empty report.
     pub(super) fn new(member: Member, outcome: AuditOutcome) -> ReplicaReport {
         ReplicaReport {
             member,

@@ -20,7 +20,7 @@ const PAGE_ITEMS: u32 = 1_000;
 const ENTITY: u8 = 1;
 const BY_RESOURCE: u8 = 2;
 
-/// What a replica lists under a state key.
+/// An item from a replica's list response, with its state key.
 struct ListedKey {
     key: Vec<u8>,
     /// Value, version and expiry time of an entity.
@@ -87,11 +87,11 @@ impl<'a, I: Iterator<Item = (&'a [u8], &'a Record)>> Comparison<'a, I> {
             let order = self.records.peek().map(|(key, _)| (*key).cmp(listed.key.as_slice()));
             match order {
                 Some(Ordering::Less) => {
-                    let (key, _) = self.records.next().expect("just looked at");
+                    let (key, _) = self.records.next().expect("peeked above");
                     self.push(AuditFindingKind::KeyMissing(shown(key)));
                 }
                 Some(Ordering::Equal) => {
-                    let (_, record) = self.records.next().expect("just looked at");
+                    let (_, record) = self.records.next().expect("peeked above");
                     self.same(&listed, *record);
                     return;
                 }

@@ -1,5 +1,6 @@
-//! Namespaces and vaults. A creation that may have taken effect is not repeated: a second request would create a second
-//! one.
+//! Namespace and vault management.
+//!
+//! Create requests are not idempotent, so they are not retried after an unknown outcome.
 
 use std::num::NonZeroU64;
 
@@ -19,11 +20,11 @@ const PAGE_ITEMS: u32 = 1_000;
 
 /// A namespace.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Namespace {
     pub id: NamespaceId,
     pub name: String,
-    /// The shard that holds its own entities.
+    /// The shard that stores the namespace's own entities.
     pub shard: ShardId,
     /// Names of the nodes of that shard.
     pub nodes: Vec<String>,
@@ -33,9 +34,9 @@ pub struct Namespace {
 /// A vault.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Vault {
-    /// Its full name.
+    /// Namespace ID and vault ID.
     pub vault: VaultRef,
-    /// The newest height known to the node that answered.
+    /// The newest height known to the responding node.
     pub height: u64,
     /// The state root at that height.
     pub state_root: Digest,
@@ -47,20 +48,20 @@ pub struct Vault {
     pub status: v1::VaultStatus,
 }
 
-/// Every node answers reads of metadata from its copy, but only the leader's has what was just changed.
+/// Any node can serve metadata reads from its cache, but only the `_system` leader is sure to have the latest changes.
 const NEWEST_METADATA: Route = Route::Directory;
 
 impl Client {
-    /// Creates a namespace. Errors: its name is taken, among others; after an unknown outcome
-    /// [`Client::namespace_by_name`] shows whether it was created. [`Client::ensure_namespace`] handles that itself.
+    /// Creates a namespace. Fails if the name is taken. After an unknown outcome, use [`Client::namespace_by_name`] to
+    /// check whether it was created; [`Client::ensure_namespace`] does this automatically.
     pub async fn create_namespace(&self, name: &str) -> Result<NamespaceId, ClientError> {
         let request = v1::CreateNamespaceRequest { name: name.to_owned(), shard_id: None };
         let answer = self.transport.call(method::CREATE_NAMESPACE, None, &request).await?;
         namespace_id(answer.namespace_id)
     }
 
-    /// The ID of the namespace with this name, which is created if missing. Safe to repeat: after an unknown outcome
-    /// the next attempt finds it. Errors: those of [`Client::create_namespace`], except that the name is taken.
+    /// Returns the ID of the namespace with this name, creating it if necessary. Idempotent. Fails like
+    /// [`Client::create_namespace`], except that an existing name is not an error.
     pub async fn ensure_namespace(&self, name: &str) -> Result<NamespaceId, ClientError> {
         let (mut pauses, mut has_time) = (self.transport.pauses(), true);
         loop {
@@ -78,8 +79,8 @@ impl Client {
         }
     }
 
-    /// Raises the cluster's feature level to the highest that a node supports, and returns it. Needed after an update
-    /// of all nodes, and safe to repeat. Errors: a node does not support that level or does not answer, among others.
+    /// Raises the cluster's feature level to the highest that a node supports, and returns it. Call this after
+    /// upgrading all nodes. Idempotent. Fails if any node does not support that level or does not respond.
     pub async fn raise_feature_level(&self) -> Result<u32, ClientError> {
         let request = v1::RaiseFeatureLevelRequest {};
         Ok(self.transport.call(method::RAISE_FEATURE_LEVEL, None, &request).await?.feature_level)
@@ -92,7 +93,7 @@ impl Client {
         self.lookup_namespace(v1::get_namespace_request::Lookup::NamespaceId(id)).await
     }
 
-    /// A namespace by its name, on one node's word. Verified reads need [`Client::verified_namespace_id`].
+    /// Looks up a namespace by name, without verification. Verified reads need [`Client::verified_namespace_id`].
     pub async fn namespace_by_name(&self, name: &str) -> Result<Namespace, ClientError> {
         self.lookup_namespace(v1::get_namespace_request::Lookup::Name(name.to_owned())).await
     }
@@ -106,8 +107,8 @@ impl Client {
         namespace(self.transport.call_at(method::GET_NAMESPACE, route, &request).await?)
     }
 
-    /// Gives a namespace another name; the old one is free at once. Errors: the name is taken, among others. After an
-    /// unknown outcome [`Client::namespace`] shows which name it has.
+    /// Renames a namespace and releases the old name immediately. Fails if the new name is taken. After an unknown
+    /// outcome, [`Client::namespace`] returns the current name.
     pub async fn rename_namespace(
         &self,
         namespace: NamespaceId,
@@ -121,8 +122,8 @@ impl Client {
         Ok(())
     }
 
-    /// Deletes a namespace without vaults, and returns the time of deletion in Unix nanoseconds, also when repeated.
-    /// Its ID is never used again; its name becomes free. Errors: it has vaults, among others.
+    /// Deletes an empty namespace and returns the deletion time in Unix nanoseconds. Idempotent. The name is released,
+    /// but the ID is never reused. Fails if the namespace still has vaults.
     pub async fn delete_namespace(&self, namespace: NamespaceId) -> Result<u64, ClientError> {
         let (namespace_id, _) = wire_vault(VaultRef { namespace, vault: VaultId(0) })?;
         let request = v1::DeleteNamespaceRequest { namespace_id };
@@ -158,8 +159,8 @@ impl Client {
         }
     }
 
-    /// Creates a vault that keeps its complete history, and its genesis block. After an unknown outcome the namespace
-    /// may have one vault more than the caller knows of.
+    /// Creates a vault that retains its full history, and returns it with its genesis block. After an unknown outcome,
+    /// the namespace may contain a vault that the caller does not know about.
     pub async fn create_vault(
         &self,
         namespace: NamespaceId,
@@ -198,8 +199,8 @@ impl Client {
         Ok((vault, genesis.ok_or(ClientError::Malformed("genesis"))?))
     }
 
-    /// Waits for a new vault's genesis block, which the node's answer may lack. Errors: the block does not exist at the
-    /// client's deadline, where the pauses end.
+    /// Waits for a new vault's genesis block, which the create response may omit. Fails if the block does not exist by
+    /// the client's deadline.
     async fn wait_genesis(
         &self,
         vault: VaultRef,
@@ -218,15 +219,15 @@ impl Client {
         }
     }
 
-    /// A vault.
+    /// Looks up a vault.
     pub async fn vault(&self, vault: VaultRef) -> Result<Vault, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::GetVaultRequest { namespace_id, vault_id };
         vault_of(self.transport.call(method::GET_VAULT, Some(vault), &request).await?)
     }
 
-    /// Deletes a vault, and returns the time of deletion in Unix nanoseconds, also when repeated. It can no longer be
-    /// read or written, and its ID is never used again. Vault 0 is deleted with its namespace.
+    /// Deletes a vault and returns the deletion time in Unix nanoseconds. Idempotent. The vault can no longer be read
+    /// or written, and its ID is never reused. Vault 0 is deleted with its namespace.
     pub async fn delete_vault(&self, vault: VaultRef) -> Result<u64, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::DeleteVaultRequest { namespace_id, vault_id };

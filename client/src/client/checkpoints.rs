@@ -1,5 +1,5 @@
-//! Checkpoints on their own: checks that the remembered log is a prefix of the current one, and that the larger of two
-//! given checkpoints contains the smaller.
+//! Checkpoint consistency checks: that the stored log is a prefix of the current one, and that the larger of two given
+//! checkpoints extends the smaller.
 
 use ledger_proof::rfc9162::{PATH_LEN_MAX, verify_consistency};
 use ledger_proof::{
@@ -23,7 +23,7 @@ pub struct FetchedCheckpoint {
     pub checkpoint: VerifiedCheckpoint,
     /// Number of voters that signed it.
     pub signers: usize,
-    /// Unix seconds of the oldest of their signatures.
+    /// Time of the oldest signature, in Unix seconds.
     pub signed_at: u64,
     /// Number of blocks that the client knew before; `None` if this is its first checkpoint of the log.
     pub extended_from: Option<u64>,
@@ -68,15 +68,15 @@ impl ProofQuestion for CheckpointQuestion {
     }
 }
 
-/// A consistency proof as a node sent it.
+/// An unverified consistency proof from a node.
 struct WirePath {
     path: Vec<Digest>,
     note: Option<Vec<u8>>,
 }
 
 impl Client {
-    /// Fetches a currently signed checkpoint, checks that its log contains the remembered one, and stores it instead,
-    /// on disk if there is a state directory, before this returns.
+    /// Fetches a freshly signed checkpoint and verifies that it extends the stored one. The new checkpoint is stored
+    /// (on disk if there is a state directory) before this returns.
     pub async fn extend_checkpoint(
         &self,
         vault: VaultRef,
@@ -85,8 +85,8 @@ impl Client {
         Ok(checked.answer)
     }
 
-    /// The newest checkpoint of a vault's log that this client remembers, without any request. Errors: no trust bundle,
-    /// a damaged state directory.
+    /// The newest stored checkpoint of a vault's log, without sending a request. Fails if there is no trust bundle or
+    /// the state directory is corrupt.
     pub async fn known_checkpoint(
         &self,
         vault: VaultRef,
@@ -94,10 +94,11 @@ impl Client {
         self.verifier.known_checkpoint(&self.transport, vault).await
     }
 
-    /// Checks that the log of the smaller of two checkpoints is a prefix of the larger one's. Both must have been
-    /// verified before, by this client or another one: this is how two clients find out that they were shown two
-    /// histories. Errors: a fork, of which both signed checkpoints are saved; checkpoints of different logs; a larger
-    /// one that the cluster does not have.
+    /// Verifies that the log of the smaller checkpoint is a prefix of the larger one's. Both must already have been
+    /// verified, by this client or another. Two clients use this to detect a split view.
+    ///
+    /// Fails on a fork (both signed checkpoints are saved as evidence), if the checkpoints belong to different logs, or
+    /// if the cluster does not have the larger one.
     pub async fn compare_checkpoints(
         &self,
         one: &VerifiedCheckpoint,

@@ -1,4 +1,4 @@
-//! Exports everything that a vault held at one height, across broken streams.
+//! Exports a vault's contents at one height, resuming after stream failures.
 
 use std::time::Instant;
 
@@ -25,7 +25,7 @@ pub struct ExportOptions {
     pub entities: bool,
     /// Whether to export relationships.
     pub relationships: bool,
-    /// How fresh the newest height must be.
+    /// Read consistency used to determine the newest height.
     pub consistency: Consistency,
     /// Resumes after the chunk that had this cursor.
     pub cursor: Option<String>,
@@ -53,7 +53,7 @@ pub struct ExportChunk {
     pub entities: Vec<Entity>,
     /// Relationships.
     pub relationships: Vec<v1::Relationship>,
-    /// Another export resumes after this chunk with this cursor; `None` on the last one.
+    /// Cursor for resuming the export after this chunk; `None` on the last chunk.
     pub cursor: Option<String>,
 }
 
@@ -78,9 +78,8 @@ impl Client {
 }
 
 impl Export {
-    /// The next chunk; `None` after the last. A broken stream is reopened where it broke, on any node that has the
-    /// height. Errors: a refusal that retrying cannot resolve, such as a height that is no longer kept; no chunk
-    /// arrived within the client's deadline.
+    /// Returns the next chunk, or `None` after the last. A failed stream is resumed on any node that has the height.
+    /// Fails on a non-retryable error, such as a pruned height, or if no chunk arrives before the client's deadline.
     pub async fn next(&mut self) -> Result<Option<ExportChunk>, ClientError> {
         if self.is_over {
             return Ok(None);
@@ -94,7 +93,7 @@ impl Export {
             let stream = self.stream.as_mut().expect("opened above");
             let failure = match tokio::time::timeout(pauses.time_left(), stream.message()).await {
                 Ok(Ok(Some(chunk))) => return self.accept(chunk).map(Some),
-                Ok(Ok(None)) => Failure::Broken("the stream ended before the export".to_owned()),
+                Ok(Ok(None)) => Failure::Broken("stream ended before the export completed".to_owned()),
                 Ok(Err(status)) => Failure::from(status),
                 Err(_) => Failure::TimedOut,
             };

@@ -1,8 +1,8 @@
-//! Imports numbered chunks into one vault, each exactly once, over streams that may break.
+//! Bulk import: applies numbered chunks to one vault exactly once, resuming after stream failures.
 //!
-//! Owns the chunks that are not yet durable and resends them from where the cluster stopped. The cluster numbers the
-//! chunks of an import under its name, so any process that knows the name and produces the same chunks can resume it.
-//! Must never assign a number twice within one import.
+//! The client buffers chunks until they are durable and resends them after a reconnect. The cluster tracks progress by
+//! import name, so any process that knows the name and produces the same chunks can resume. A chunk number is never
+//! assigned twice within one import.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,19 +25,19 @@ use crate::transport::nodes::Node;
 use crate::transport::progress::{CallKind, Charge, Progress};
 use crate::wire::wire_vault;
 
-/// Bytes of the chunks in progress: enough for two log entries and some more.
+/// Maximum bytes of in-flight chunks: slightly more than two log entries.
 const BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Requests queued for the transport: the first message and every chunk that may be in progress.
+/// Capacity of the request queue: the begin message plus the maximum number of in-flight chunks.
 const REQUESTS_MAX: usize = STREAM_WRITES_MAX + 1;
 
 /// An entity to import.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewEntity {
-    /// Its key.
+    /// Entity key.
     pub key: String,
-    /// Its value.
+    /// Entity value.
     pub value: Vec<u8>,
-    /// Unix seconds from which it counts as absent; 0 means never.
+    /// Expiry time in Unix seconds; 0 means never.
     pub expires_at: u64,
 }
 
@@ -101,25 +101,26 @@ impl Client {
 }
 
 impl Import {
-    /// The newest chunk for which it and all before it are known to be durable; 0 before the first.
+    /// The highest chunk number up to which all chunks are known to be durable; 0 if none is.
     pub fn durable(&self) -> u64 {
         self.durable
     }
 
-    /// The block that contains it; 0 if it was durable before this import was opened.
+    /// Height of the block that contains that chunk; 0 if it was durable before this import was opened.
     pub fn height(&self) -> u64 {
         self.height
     }
 
-    /// The number that the next chunk gets.
+    /// The number of the next chunk.
     pub fn next_number(&self) -> u64 {
         self.next
     }
 
-    /// Sends the next chunk, once the window of chunks in progress has room, and returns its number. A broken stream is
-    /// reopened and resumes where the cluster stopped. Errors: an invalid chunk; nothing became durable within the
-    /// client's deadline. After an error the import has ended, and another one under the same name resumes after
-    /// [`Import::durable`].
+    /// Sends the next chunk and returns its number, waiting if the in-flight window is full. A failed stream is resumed
+    /// after the last durable chunk.
+    ///
+    /// Fails if a chunk is invalid or no chunk becomes durable before the client's deadline. An error ends the import;
+    /// a new one with the same name resumes after [`Import::durable`].
     pub async fn send(&mut self, chunk: ImportChunk) -> Result<u64, ClientError> {
         while !self.unanswered.is_empty()
             && (self.bytes >= BYTES_MAX || self.unanswered.len() >= STREAM_WRITES_MAX)
@@ -172,7 +173,7 @@ impl Import {
                     }
                     continue;
                 }
-                Ok(Ok(None)) => Failure::Broken("the stream ended before the import".to_owned()),
+                Ok(Ok(None)) => Failure::Broken("stream ended before the import completed".to_owned()),
                 Ok(Err(status)) => Failure::from(status),
                 Err(_) => Failure::TimedOut,
             };
@@ -182,7 +183,7 @@ impl Import {
         }
     }
 
-    /// Opens a stream, learns how far the import is, and resends what is missing.
+    /// Opens a stream, reads the import's progress, and resends the missing chunks.
     async fn reopen(&mut self, progress: &mut Progress) -> Result<(), ClientError> {
         let open = self.transport.attempts(progress, |node, _| self.open(node)).await?;
         self.take(open.durable)?;
@@ -209,7 +210,7 @@ impl Import {
             Some(first) => {
                 Ok(ImportStream { requests, answers, node, durable: first.durable_chunk })
             }
-            None => Err(Failure::Broken("the stream ended at once".to_owned())),
+            None => Err(Failure::Broken("stream ended before the first response".to_owned())),
         }
     }
 
@@ -228,7 +229,7 @@ impl Import {
 
 impl ImportStream {
     fn send(&self, part: Part) {
-        // If the stream has ended, its answers report that, and the chunk is resent on the next one.
+        // If the stream has ended, the response side reports it, and the chunk is resent on the next stream.
         let _ = self.requests.try_send(v1::ImportBulkRequest { message: Some(part) });
     }
 }

@@ -1,5 +1,6 @@
-//! The versions of a key, each proved, from a later one backwards: every record commits to its predecessor. Must never
-//! return a version that the next one does not commit to.
+//! Verified version history of a key, from newest to oldest.
+//!
+//! Every record contains the hash of its predecessor. A version is returned only if its successor commits to it.
 
 use ledger_proof::{BlockHeader, Record, VerifiedBlock, VerifiedValue};
 use ledger_types::{StateKey, VaultRef};
@@ -12,17 +13,17 @@ use crate::verifier::question::VerifiedOptions;
 /// A version of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyVersion {
-    /// Its record.
+    /// The version's record.
     pub record: Record,
-    /// Its value; `None` if it had expired when it was replaced, or by now if it is the newest.
+    /// The value; `None` if it had expired when it was replaced or, for the newest version, has expired by now.
     pub value: Option<Vec<u8>>,
     /// The height at which it was proved.
     pub proved_at: u64,
-    /// The header of the block that wrote it; `None` if a node reports that this height is no longer kept.
+    /// Header of the block that wrote this version; `None` if a node reports that the height was pruned.
     pub header: Option<BlockHeader>,
 }
 
-/// Why a key's history goes back no further.
+/// The reason why a key's history ends.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HistoryEnd {
     /// The key does not exist at the height where the history starts.
@@ -32,7 +33,7 @@ pub enum HistoryEnd {
     Created,
     /// The requested number of versions was reached.
     Limit,
-    /// A node reports, without proof, that only states from height `floor` on are kept.
+    /// A node reports, without proof, that states below height `floor` were pruned.
     NotKept {
         /// The lowest readable height, as reported by the server.
         floor: Option<u64>,
@@ -48,7 +49,7 @@ pub struct KeyHistory {
     pub block: VerifiedBlock,
     /// The versions, the newest first.
     pub versions: Vec<KeyVersion>,
-    /// Why there are no more.
+    /// The reason why the history ends.
     pub end: HistoryEnd,
 }
 
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_must_be_the_one_that_the_next_commits_to() {
+    fn key_history_rejects_version_not_committed_by_successor() {
         let key = StateKey::entity("k");
         let first = record(1, Digest::ZERO);
         let second = record(5, first.hash());

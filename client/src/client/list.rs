@@ -1,4 +1,4 @@
-//! Lists, page by page. All pages of a list are read at the height of the first.
+//! Paginated lists. All pages of a list are read at the height of the first page.
 
 use ledger_proto::convert::Consistency;
 use ledger_proto::convert::reads::RelationshipFilter;
@@ -14,11 +14,11 @@ use crate::wire::{wire_consistency, wire_vault};
 /// A stored entity.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entity {
-    /// Its key.
+    /// Entity key.
     pub key: String,
-    /// Its value.
+    /// Entity value.
     pub value: Vec<u8>,
-    /// Unix seconds from which it counts as absent; 0 means never.
+    /// Expiry time in Unix seconds; 0 means never.
     pub expires_at: u64,
     /// Height of the block that last changed it.
     pub version: u64,
@@ -34,7 +34,7 @@ impl From<v1::Entity> for Entity {
 /// One page of a list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page<T> {
-    /// Its items, in key order.
+    /// The items, in key order.
     pub items: Vec<T>,
     /// The height at which the whole list is read.
     pub height: u64,
@@ -45,13 +45,13 @@ pub struct Page<T> {
 pub struct ListOptions {
     /// The height to read at; `None` for the newest.
     pub at_height: Option<u64>,
-    /// Most items in a page; the server's default if 0.
+    /// Maximum items per page; 0 selects the server's default.
     pub page_items: u32,
-    /// How fresh.
+    /// Read consistency.
     pub consistency: Consistency,
 }
 
-/// The pages of a list, which `Q` asks for.
+/// A paginated list whose request type is `Q`.
 #[derive(Debug)]
 pub struct ListPages<Q> {
     transport: Transport,
@@ -68,8 +68,8 @@ pub type RelationshipPages = ListPages<v1::ListRelationshipsRequest>;
 pub type ResourcePages = ListPages<v1::ListResourcesRequest>;
 
 impl Client {
-    /// Lists the entities whose keys begin with `prefix`, which may be empty. Not verified: the node that answers is
-    /// trusted, also not to omit anything; see [`Client::verified_list`].
+    /// Lists the entities whose keys start with `prefix`, which may be empty. Neither the items nor their completeness
+    /// are verified; see [`Client::verified_list`].
     pub fn list_entities(
         &self,
         vault: VaultRef,
@@ -115,8 +115,8 @@ impl Client {
         Ok(ListPages { transport: self.transport.clone(), route, request: Some(request) })
     }
 
-    /// Lists the resources of a type, those whose name has `resource_type` before its first colon, each once. Not
-    /// verified: see [`Client::verified_list`] of [`ListSelector::ResourceType`](crate::ListSelector::ResourceType).
+    /// Lists the distinct resources whose name has `resource_type` before its first colon. Not verified: see
+    /// [`Client::verified_list`] with [`ListSelector::ResourceType`](crate::ListSelector::ResourceType).
     pub fn list_resources(
         &self,
         vault: VaultRef,

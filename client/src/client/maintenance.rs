@@ -1,6 +1,6 @@
 //! Maintenance requested by an operator: vault snapshots on the nodes' disks, and the removal of expired entities.
 //!
-//! Every call can be repeated safely: nothing is done twice.
+//! All calls are idempotent.
 
 use ledger_proto::{method, v1};
 use ledger_types::{Digest, NamespaceId, VaultId, VaultRef};
@@ -18,26 +18,26 @@ pub struct VaultSnapshot {
     pub state_root: Digest,
     /// Name of the node.
     pub node: String,
-    /// The file on the node's disk, by its absolute path; its [`VaultSnapshotManifest`](crate::VaultSnapshotManifest)
-    /// is next to it.
+    /// Absolute path of the file on the node. Its [`VaultSnapshotManifest`](crate::VaultSnapshotManifest) is in the
+    /// same directory.
     pub path: String,
 }
 
-/// Where expired entities are removed.
+/// The scope in which expired entities are removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RemovalScope {
     /// In one vault.
     Vault(VaultRef),
     /// In all vaults of a namespace and among its own entities.
     Namespace(NamespaceId),
-    /// Everywhere.
+    /// In the whole cluster.
     Everything,
 }
 
 impl Client {
-    /// Makes a node that holds the vault write its current content, including all acknowledged writes, to a file on the
-    /// node's disk. Allow up to a minute with [`Client::with_deadline`]: the file is written completely in one call, or
-    /// not at all. Errors: the disk is too full, among others.
+    /// Writes a snapshot of the vault, including all acknowledged writes, to the disk of a node that has a replica. The
+    /// file is written completely within one call or not at all, so allow up to a minute with
+    /// [`Client::with_deadline`]. Fails if the node is low on disk space.
     pub async fn create_snapshot(&self, vault: VaultRef) -> Result<VaultSnapshot, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::CreateSnapshotRequest { namespace_id, vault_id };
@@ -45,8 +45,7 @@ impl Client {
         snapshot_of(transport.call(method::CREATE_SNAPSHOT, Some(vault), &request).await?)
     }
 
-    /// The same on the disk of the node at `address`. Sent once, without retries. Errors: the node has no replica of
-    /// the vault, among others.
+    /// Like `create_snapshot`, on the node at `address`. Not retried. Fails if the node has no replica of the vault.
     pub async fn create_snapshot_at(
         &self,
         address: &str,
@@ -58,8 +57,8 @@ impl Client {
         snapshot_of(transport.call_replica(method::CREATE_SNAPSHOT, address, &request).await?)
     }
 
-    /// Makes the node at `address` check its own replica of a vault; with `full_check` it executes the blocks again.
-    /// Sent once, without retries. Errors: the node has no replica, or the deadline is too short for so many rows.
+    /// Checks the integrity of a vault's replica on the node at `address`; `full_check` also re-executes the blocks.
+    /// Not retried. Fails if the node has no replica or the check does not finish before the deadline.
     pub async fn check_integrity_at(
         &self,
         address: &str,
@@ -72,9 +71,9 @@ impl Client {
         transport.call_replica(method::CHECK_INTEGRITY, address, &request).await
     }
 
-    /// Removes all expired entities. Returns when that is done, or when most of the client's deadline has passed; then
-    /// another request continues. Errors: the vault cannot be scanned, among others; for several vaults the answer
-    /// contains the failures.
+    /// Removes all expired entities. Returns when done or shortly before the client's deadline; in that case, call it
+    /// again to continue. Fails if the vault cannot be scanned. For a scope with several vaults, failures are listed in
+    /// the response instead.
     pub async fn remove_expired(
         &self,
         place: RemovalScope,

@@ -1,6 +1,6 @@
-//! Vaults that get another shard, for operators.
+//! Operator calls that move vaults between shards.
 //!
-//! Every call can be repeated safely: nothing is done twice.
+//! All calls are idempotent.
 
 use ledger_proto::convert::ids;
 use ledger_proto::{method, v1};
@@ -10,26 +10,27 @@ use super::Client;
 use crate::error::ClientError;
 use crate::wire::wire_vault;
 
-/// Where vaults are after a request to move them.
+/// The result of a vault move request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VaultMove {
-    /// The shard that has them.
+    /// The shard that owns the vaults.
     pub shard: ShardId,
-    /// The owner epoch of the first one.
+    /// Owner epoch of the first vault.
     pub owner_epoch: u64,
-    /// Milliseconds that it took, or for a dry run the expected pause.
+    /// Duration of the move in milliseconds or, for a dry run, the expected pause.
     pub duration_ms: u64,
-    /// Why they are not where they should be, or what keeps them waiting on their way; `None` if they are there, or could
-    /// be.
+    /// The reason why the move failed or is blocked; `None` if it completed or, in a dry run, is possible.
     pub obstacle: Option<String>,
-    /// What is left to do in the background, if the shard is on other nodes. Empty once it is done.
+    /// Remaining background steps of a move to other nodes. Empty once the move has completed.
     pub steps: Vec<String>,
 }
 
 impl Client {
-    /// Hands up to 64 vaults of one shard over to another shard. If that is on the same nodes, this waits until it has
-    /// them; otherwise they are on their way until a repetition answers without `steps`. With `dry_run` it only says
-    /// whether that is possible. `pause_max_ms` is the longest expected pause at which to begin.
+    /// Moves up to 64 vaults from one shard to another. If both shards are on the same nodes, this waits for the move
+    /// to complete. Otherwise the move continues in the background: repeat the call until `steps` is empty.
+    ///
+    /// `dry_run` only checks whether the move is possible. The move starts only if the expected pause is at most
+    /// `pause_max_ms`.
     pub async fn move_vaults(
         &self,
         vaults: &[VaultRef],
@@ -66,8 +67,8 @@ impl Client {
         }
     }
 
-    /// How many writes a second a shard takes, and how many its busiest vaults, as its leader measures them. 0 and none
-    /// if that is not known.
+    /// Writes per second of a shard and of its busiest vaults, as measured by its leader. Returns 0 and an empty list
+    /// if unknown.
     pub async fn shard_writes(
         &self,
         shard: ShardId,
@@ -84,7 +85,8 @@ impl Client {
         Ok((found.writes_per_second, busiest))
     }
 
-    /// An empty shard on the nodes of another one, new or not; the inner error says why there is none.
+    /// Finds or creates an empty shard on the same nodes as `shard`. The inner error is the reason why none is
+    /// available.
     pub async fn create_sibling_shard(
         &self,
         shard: ShardId,
@@ -94,7 +96,7 @@ impl Client {
         Ok(answer.shard_id.map(|shard| ShardId(shard.id.into())).ok_or(answer.obstacle))
     }
 
-    /// Removes a shard without vaults. Returns why it stays, if it does.
+    /// Removes an empty shard. Returns the reason if it cannot be removed.
     pub async fn remove_shard(&self, shard: ShardId) -> Result<Option<String>, ClientError> {
         let request = v1::RemoveShardRequest { shard_id: Some(wire_shard(shard)) };
         let answer = self.transport.call(method::REMOVE_SHARD, None, &request).await?;

@@ -1,6 +1,6 @@
-//! Questions and requests to single nodes, for operators' tools.
+//! Operator requests that target a single node.
 //!
-//! Every call is sent once, to the node at the given address: that a node does not answer is a result, too.
+//! These calls are not retried, so that the caller can see that a node is unresponsive.
 
 use ledger_proto::convert::ids;
 use ledger_proto::{method, v1};
@@ -11,7 +11,7 @@ use crate::error::ClientError;
 use crate::wire::wire_vault;
 
 impl Client {
-    /// A page of the log of the node at `address`, from its memory.
+    /// Fetches a page from the in-memory log buffer of the node at `address`.
     pub async fn log_lines_of(
         &self,
         address: &str,
@@ -29,8 +29,8 @@ impl Client {
         self.transport.call_node(method::GET_DIAGNOSTICS, address, &request).await
     }
 
-    /// Makes the node at `address`, which must have this name, transfer its leadership to other voters: of all its
-    /// shards, or of one. It takes a few seconds if no other voter can take over.
+    /// Transfers leadership of one shard, or of all shards, from the node at `address` to other voters. `node` must be
+    /// that node's name. Takes a few seconds if no other voter can take over.
     pub async fn step_down(
         &self,
         address: &str,
@@ -41,8 +41,8 @@ impl Client {
         self.transport.call_node(method::STEP_DOWN, address, &request).await
     }
 
-    /// Makes the node at `address` replace its state of a vault that is in quarantine there, with `force` also if that
-    /// failed before. The answer says how far it is: ask again until it is done.
+    /// Rebuilds a quarantined vault on the node at `address`; `force` retries a rebuild that failed before. The
+    /// response reports progress: poll until it is done.
     pub async fn recover_vault(
         &self,
         address: &str,
@@ -54,8 +54,8 @@ impl Client {
         self.transport.call_node(method::RECOVER_VAULT, address, &request).await
     }
 
-    /// The ID of the namespace with this name, according to the copy of the metadata of the node at `address`. A client
-    /// that is no operator's tool should use [`Client::namespace_by_name`].
+    /// Resolves a namespace name using the metadata cache of the node at `address`. Applications should use
+    /// [`Client::namespace_by_name`].
     pub async fn namespace_at(
         &self,
         address: &str,
@@ -67,7 +67,7 @@ impl Client {
         ids::namespace(found.namespace_id).map_err(|_| ClientError::Malformed("namespace_id"))
     }
 
-    /// What the node at `address` says about its own replica of a vault.
+    /// Health of a vault's replica on the node at `address`.
     pub async fn vault_health_of(
         &self,
         address: &str,

@@ -1,4 +1,4 @@
-//! Nodes and shards that come and go. Changes answer with what follows from them and do not wait for it.
+//! Node and shard management. Changes return a plan and do not wait for it to complete.
 
 use ledger_proto::{method, v1};
 use ledger_types::NodeId;
@@ -7,7 +7,7 @@ use super::Client;
 use crate::error::ClientError;
 
 impl Client {
-    /// The nodes as the leader of `_system` sees them, and why something that should be done is not.
+    /// Lists the nodes as seen by the `_system` leader, with the reasons why pending changes are blocked.
     pub async fn list_nodes(
         &self,
         include_removed: bool,
@@ -16,8 +16,8 @@ impl Client {
         self.transport.call(method::LIST_NODES, None, &request).await
     }
 
-    /// Moves all replicas away from these nodes, which stay members; `off` takes the nodes back. With `dry_run`, nothing
-    /// changes. Errors name what is in the way.
+    /// Moves all replicas off these nodes, which remain members; `off` cancels the drain. `dry_run` changes nothing. An
+    /// error names the blocker.
     pub async fn drain_nodes(
         &self,
         nodes: &[NodeId],
@@ -30,8 +30,8 @@ impl Client {
         answer.plan.ok_or(ClientError::Malformed("plan"))
     }
 
-    /// Moves all replicas away from these nodes, which then leave the cluster for good. With `dry_run`, nothing changes.
-    /// Errors name what is in the way.
+    /// Moves all replicas off these nodes and then removes the nodes permanently. `dry_run` changes nothing. An error
+    /// names the blocker.
     pub async fn decommission_nodes(
         &self,
         nodes: &[NodeId],
@@ -43,8 +43,8 @@ impl Client {
         answer.plan.ok_or(ClientError::Malformed("plan"))
     }
 
-    /// The shards that would lose their majority if these nodes were lost for good, and what would be left of them.
-    /// Nothing changes. Errors name what is in the way.
+    /// Reports which shards would lose quorum if these nodes were permanently lost, and their surviving replicas.
+    /// Changes nothing. An error names the blocker.
     pub async fn plan_quorum_recovery(
         &self,
         lost: &[NodeId],
@@ -54,8 +54,8 @@ impl Client {
         self.transport.call(method::RECOVER_QUORUM, None, &request).await
     }
 
-    /// Gives up nodes that are lost for good, and lets shards that lose their majority with them go on with what is left.
-    /// `cluster_id` is the confirmation. The node at `address` must be on this machine: it refuses all others.
+    /// Declares nodes permanently lost and reconfigures the shards that lost quorum to use their surviving replicas.
+    /// `cluster_id` serves as confirmation. The node at `address` accepts this request only from its own machine.
     pub async fn recover_quorum(
         &self,
         address: &str,
@@ -67,8 +67,8 @@ impl Client {
         self.transport.call_node(method::RECOVER_QUORUM, address, &request).await
     }
 
-    /// Lets the replica of `_system` on the node at `address` go on alone, because `lost` nodes have most of the others. That
-    /// node must be on this machine.
+    /// Forces the `_system` replica on the node at `address` to become the only voter, after `_system` lost quorum with
+    /// the `lost` nodes. The node must be on this machine.
     pub async fn recover_directory(
         &self,
         address: &str,
@@ -93,7 +93,7 @@ impl Client {
         Ok(self.transport.call(method::ADD_SHARDS, None, &request).await?.shards)
     }
 
-    /// Sets how many replicas each data shard has. With `dry_run`, nothing changes. Errors name what is in the way.
+    /// Sets the replication factor of data shards. `dry_run` changes nothing. An error names the blocker.
     pub async fn set_replication_factor(
         &self,
         replication_factor: u32,

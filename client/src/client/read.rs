@@ -1,4 +1,4 @@
-//! Reads without proofs: entities, tips, blocks. The node that answers is trusted.
+//! Unverified reads of entities, tips and blocks. The responding node is trusted.
 
 use ledger_proof::{BlockHeader, Transaction};
 use ledger_proto::convert::{Consistency, block};
@@ -30,14 +30,14 @@ pub struct BatchReadAnswer {
 
 /// A vault's newest block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Tip {
     pub height: u64,
     pub block_hash: Digest,
     pub state_root: Digest,
 }
 
-/// A block. Its readable fields match its canonical bytes; nothing else is checked.
+/// A block whose decoded fields match its canonical bytes. Nothing else is verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Block {
     /// The header.
@@ -47,7 +47,7 @@ pub struct Block {
 }
 
 impl Client {
-    /// Reads one entity. Not verified: the node that answers is trusted; see [`Client::verified_get`].
+    /// Reads one entity without verification; see [`Client::verified_get`].
     pub async fn read(
         &self,
         vault: VaultRef,
@@ -66,8 +66,7 @@ impl Client {
         Ok(ReadAnswer { value: answer.value, height: answer.block_height })
     }
 
-    /// Reads several entities at one height. Not verified: the node that answers is trusted; see
-    /// [`Client::verified_get`].
+    /// Reads several entities at one height without verification; see [`Client::verified_get`].
     pub async fn batch_read(
         &self,
         vault: VaultRef,
@@ -90,8 +89,8 @@ impl Client {
         Ok(BatchReadAnswer { values, height: answer.block_height })
     }
 
-    /// Whether exactly this relationship exists, and the height of the read. Not verified: the node that answers is
-    /// trusted; see [`Client::verified_get`].
+    /// Returns whether exactly this relationship exists, and the height of the read. Not verified; see
+    /// [`Client::verified_get`].
     pub async fn check_relationship(
         &self,
         vault: VaultRef,
@@ -114,7 +113,7 @@ impl Client {
         Ok((answer.exists, answer.checked_at_height))
     }
 
-    /// A vault's newest block that the answering node has applied.
+    /// The vault's newest block that the responding node has applied.
     pub async fn tip(&self, vault: VaultRef) -> Result<Tip, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::GetTipRequest { namespace_id, vault_id };
@@ -129,8 +128,8 @@ impl Client {
         answer.block.map(|wire| block_of(wire, vault, height)).transpose()
     }
 
-    /// The blocks from the first height to the last, both included, as many as fit into an answer: at least one, unless
-    /// the vault has no block at the first height.
+    /// Fetches as many blocks of `first..=last` as fit into one response. Returns at least one, unless the vault has no
+    /// block at `first`.
     pub async fn blocks(
         &self,
         vault: VaultRef,

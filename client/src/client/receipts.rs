@@ -1,4 +1,4 @@
-//! Receipts: the proof that a transaction is in a block. Must never return one that failed verification.
+//! Receipts: inclusion proofs for transactions. Only receipts that pass verification are returned.
 
 use std::sync::Arc;
 
@@ -92,8 +92,8 @@ impl ProofQuestion for ReceiptQuestion {
 }
 
 impl Client {
-    /// Fetches and verifies the receipt of a transaction in the block at this height. The answer's checkpoint is stored
-    /// before this returns, as with [`Client::verified_get`].
+    /// Fetches and verifies the receipt of a transaction in the block at this height. The response's checkpoint is
+    /// stored before this returns, as with [`Client::verified_get`].
     pub async fn receipt(
         &self,
         vault: VaultRef,

@@ -1,6 +1,6 @@
-//! Blocks as bytes, for snapshots, and their way back into a cluster.
+//! Fetches raw blocks for snapshots and restores them into a cluster.
 //!
-//! Every call can be repeated: a vault gets each block once. Must never interpret a block.
+//! All calls are idempotent: each block is applied once. Blocks are treated as opaque bytes.
 
 use ledger_proto::{method, v1};
 use ledger_types::VaultRef;
@@ -9,10 +9,10 @@ use super::Client;
 use crate::error::ClientError;
 use crate::wire::wire_vault;
 
-/// Blocks asked for at a time; an answer holds fewer if they are large.
+/// Blocks per request. A response contains fewer if they are large.
 const RANGE_BLOCKS: u64 = 1_000;
 
-/// A block as the bytes that are hashed. Nothing is checked.
+/// A block in its canonical (hashed) encoding, unverified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BlockBytes {
     /// The header.
@@ -22,8 +22,8 @@ pub struct BlockBytes {
 }
 
 impl Client {
-    /// The blocks from one height to before another, as many as fit into an answer: at least one. Errors: the vault has
-    /// fewer blocks, among others.
+    /// Fetches as many blocks of `first..end` as fit into one response, and at least one. Fails if the vault has too
+    /// few blocks.
     pub async fn block_bytes(
         &self,
         vault: VaultRef,
@@ -44,9 +44,10 @@ impl Client {
         Ok(answer.blocks.into_iter().map(block).collect())
     }
 
-    /// Gives a vault of a snapshot its place, under the IDs that it had, and returns whether it is new: otherwise an
-    /// earlier call did it. Vault 0 of a namespace comes first, and creates the namespace. Errors: the cluster has this
-    /// vault, and not from a snapshot; the name belongs to another namespace.
+    /// Registers a vault from a snapshot under its original IDs. Returns false if an earlier call already did so.
+    /// Restore vault 0 of a namespace first: it creates the namespace.
+    ///
+    /// Fails if the vault exists and was not restored from a snapshot, or if the name belongs to another namespace.
     pub async fn restore_vault(
         &self,
         vault: VaultRef,
@@ -57,9 +58,9 @@ impl Client {
         Ok(self.transport.call(method::RESTORE_VAULT, None, &request).await?.created)
     }
 
-    /// Brings the next blocks into a vault, each as in `ledger_proof::saved_block`, and ends the restore if `end` is
-    /// given. Without blocks it only tells how far the vault is. Errors: a block that does not continue the vault's
-    /// chain; disks that are too full.
+    /// Appends blocks, encoded as in `ledger_proof::saved_block`, to a vault that is being restored, and completes the
+    /// restore if `end` is set. Without blocks, it only reports progress. Fails if a block does not extend the vault's
+    /// chain or disk space is low.
     pub async fn restore_blocks(
         &self,
         vault: VaultRef,
@@ -72,7 +73,7 @@ impl Client {
         transport.call(method::RESTORE_BLOCKS, Some(vault), &request).await
     }
 
-    /// Creates a vault with this ID, unless there is one. Errors: it was deleted, among others.
+    /// Creates a vault with this ID unless it exists. Fails if the vault was deleted.
     pub async fn ensure_vault(
         &self,
         vault: VaultRef,

@@ -1,7 +1,8 @@
-//! Asks all nodes of the cluster at once how they are.
+//! Discovers the nodes of a cluster and queries their status concurrently.
 //!
-//! A node that does not answer is a result and not a failure. Owns whose answers count: no signature proves them, so a
-//! dishonest node must not get more than one voice by naming addresses of others. Must never interpret the answers.
+//! An unresponsive node is reported as a result, not as an error. Status responses are unsigned, so this module also
+//! decides which of them count: a Byzantine node must not gain extra votes by advertising fake nodes (a Sybil attack).
+//! Interpreting the responses is left to the caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,41 +15,41 @@ use super::Client;
 use crate::error::ClientError;
 use crate::transport::nodes::NODES_MAX;
 
-/// Least time for a node whose address became known late.
+/// Minimum timeout for a node that was discovered late.
 const TIME_MIN: Duration = Duration::from_millis(300);
-/// All pages of a node's answer together may take this many times as long as one: a dishonest node could send them
-/// forever.
+/// Timeout for all pages of a status response, as a multiple of the per-page timeout. A Byzantine node could otherwise
+/// paginate forever.
 const PAGES_TIME_FACTOR: u32 = 4;
 
-/// What a node said when it was asked for its status.
+/// One node's status response.
 #[derive(Debug)]
 pub struct NodeAnswer {
-    /// The address at which it was asked.
+    /// The address that was queried.
     pub address: String,
-    /// Its status, or why there is none.
+    /// The node's status, or the request error.
     pub status: Result<v1::GetStatusResponse, ClientError>,
 }
 
 impl NodeAnswer {
-    /// The node's description of itself, if it answered.
+    /// The node's own summary, if it responded.
     pub fn node(&self) -> Option<&v1::NodeSummary> {
         self.status.as_ref().ok()?.node.as_ref()
     }
 }
 
-/// Addresses, each with the numbers of the nodes that are there. At an address that no node names, such as that of a
-/// service, any node may answer.
+/// Maps each address to the node IDs expected there. At an address that no node advertises, such as a load balancer's,
+/// any node may respond.
 type Places = BTreeMap<String, BTreeSet<u64>>;
 
 impl Client {
-    /// Asks the configured nodes, and every node that most of those that answer name. Takes about `time_max` if one of them
-    /// is silent. A single configured node is believed whatever it says.
+    /// Queries the configured nodes and every node that a majority of the responding nodes advertises. Takes about
+    /// `time_max` if one of them is unresponsive. A single configured node is trusted unconditionally.
     pub async fn ask_nodes(&self, time_max: Duration) -> Vec<NodeAnswer> {
         let end = Instant::now() + time_max;
         let given = self.transport.nodes().given();
         let mut answers = self.ask_from(&given, end).await;
         if answers.iter().all(|one| one.status.is_err()) {
-            // Those that they named earlier are all that is left.
+            // Fall back to the nodes discovered earlier.
             let mut others = self.addresses();
             others.retain(|address| !given.contains(address));
             answers.extend(self.ask_from(&others, end).await);
@@ -59,7 +60,7 @@ impl Client {
         answers
     }
 
-    /// Asks these nodes and those that most of them name. Addresses that become known after the end are not asked.
+    /// Queries `roots` and the nodes that a majority of them advertises. Addresses discovered after `end` are skipped.
     async fn ask_from(&self, roots: &[String], end: Instant) -> Vec<NodeAnswer> {
         let (mut asked, mut asking) = (BTreeSet::new(), JoinSet::new());
         let mut answers: Vec<NodeAnswer> = Vec::new();
@@ -71,7 +72,7 @@ impl Client {
                 }
             }
             let Some(answer) = asking.join_next().await else { break };
-            let answer = answer.expect("asking for a status does not panic");
+            let answer = answer.expect("the status task does not panic");
             let mut named = answer.status.iter().flat_map(|status| &status.nodes);
             let has_news = named.any(|node| !asked.contains(&node.address));
             answers.push(answer);
@@ -93,8 +94,8 @@ async fn ask(client: Client, address: String, end: Instant) -> NodeAnswer {
     NodeAnswer { status: status.unwrap_or(Err(late)), address }
 }
 
-/// Where nodes are: at the roots, and where most of the nodes there say so, again and again. Nodes that belong to no
-/// cluster yet have no say.
+/// Computes the accepted addresses as a fixed point: start with `roots`, then repeatedly add the addresses that a
+/// majority of the accepted nodes advertises. Nodes that have not joined a cluster do not vote.
 fn places(roots: &[String], answers: &[NodeAnswer]) -> Places {
     let mut places: Places = roots.iter().map(|root| (root.clone(), BTreeSet::new())).collect();
     loop {
@@ -118,24 +119,24 @@ fn places(roots: &[String], answers: &[NodeAnswer]) -> Places {
     }
 }
 
-/// The answers that count: one for each node, from where it is.
+/// Keeps one response per node, and only from accepted addresses.
 fn counted(roots: &[String], mut answers: Vec<NodeAnswer>) -> Vec<NodeAnswer> {
     let places = places(roots, &answers);
     answers.retain(|one| places.contains_key(&one.address));
     let nodes_at = |one: &NodeAnswer| places.get(&one.address).filter(|nodes| !nodes.is_empty());
     for one in &mut answers {
         let number = one.node().map_or(0, |node| node.node_id);
-        // One without a number belongs to no cluster yet.
+        // Node ID 0 means that the node has not joined a cluster yet.
         if number != 0 && nodes_at(one).is_some_and(|nodes| !nodes.contains(&number)) {
             one.status = Err(ClientError::Malformed("node number"));
         }
     }
-    // What a node says at its own address is preferred.
+    // Prefer the response from a node's own address.
     answers.sort_by_key(|one| nodes_at(one).is_none());
     without_repetition(answers)
 }
 
-/// A node may be known by several addresses: a given one, a service's, and its own.
+/// Deduplicates responses. A node may be reachable at a configured address, through a service, and at its own address.
 fn without_repetition(answers: Vec<NodeAnswer>) -> Vec<NodeAnswer> {
     let mut seen = BTreeSet::new();
     let is_new = |one: &NodeAnswer| match one.node() {
@@ -149,7 +150,7 @@ fn without_repetition(answers: Vec<NodeAnswer>) -> Vec<NodeAnswer> {
 mod tests {
     use super::*;
 
-    /// The answer at an address of a node that says its number, and where others are.
+    /// A response from `address` with the node's claimed ID and the nodes that it advertises.
     fn answer(address: &str, number: u64, others: &[(&str, u64)]) -> NodeAnswer {
         let known = others.iter().map(|&(address, node_id)| v1::KnownNode {
             node_id,
@@ -166,7 +167,7 @@ mod tests {
         NodeAnswer { address: address.to_owned(), status: Ok(status) }
     }
 
-    /// Where answers count, and as which node: 0 for none.
+    /// The accepted responses as pairs of address and node ID (0 for none).
     fn heard(roots: &[&str], answers: Vec<NodeAnswer>) -> Vec<(String, u64)> {
         let roots: Vec<String> = roots.iter().map(|&root| root.to_owned()).collect();
         let counted = counted(&roots, answers).into_iter();
@@ -182,11 +183,11 @@ mod tests {
     }
 
     const TRUE: &[(&str, u64)] = &[("a", 1), ("b", 2), ("c", 3)];
-    /// What node 3 makes up: nodes that confirm each other, one of them in the place of node 2.
+    /// Fake nodes advertised by node 3. They confirm each other, and one impersonates node 2.
     const FALSE: &[(&str, u64)] = &[("c", 3), ("x", 2), ("y", 5), ("z", 6)];
 
     #[test]
-    fn a_node_that_names_made_up_ones_has_one_voice() {
+    fn survey_ignores_fake_nodes_advertised_by_minority() {
         let all = || {
             let made_up = [("x", 2), ("y", 5), ("z", 6)];
             let made_up = made_up.map(|(address, number)| answer(address, number, FALSE));
@@ -195,21 +196,21 @@ mod tests {
         };
         assert_eq!(heard(&["a"], all()), expected(TRUE));
         assert_eq!(heard(&["a", "b", "c"], all()), expected(TRUE));
-        // Whoever asks only the dishonest node gets its answer.
+        // A client that knows only the Byzantine node has to trust it.
         assert_eq!(heard(&["c"], all()), expected(FALSE));
     }
 
     #[test]
-    fn a_node_cannot_answer_for_another_one() {
+    fn survey_rejects_impersonated_node() {
         let answers = vec![answer("c", 2, TRUE), answer("a", 1, TRUE), answer("b", 2, TRUE)];
         assert_eq!(heard(&["a"], answers), expected(&[("a", 1), ("b", 2), ("c", 0)]));
     }
 
     #[test]
-    fn services_and_nodes_without_a_cluster_are_heard() {
+    fn survey_accepts_service_addresses_and_unjoined_nodes() {
         let answers = vec![answer("service", 1, TRUE), answer("new", 0, &[]), answer("a", 1, TRUE)];
         assert_eq!(heard(&["new", "service"], answers), expected(&[("a", 1), ("new", 0)]));
-        // One that has just come is not in every copy of the metadata.
+        // A newly joined node is not yet in every metadata cache.
         let newer: &[(&str, u64)] = &[("a", 1), ("b", 2), ("c", 3), ("d", 4)];
         let answers = [("a", 1, TRUE), ("b", 2, newer), ("c", 3, newer), ("d", 4, newer)];
         let answers = answers.map(|(address, number, others)| answer(address, number, others));

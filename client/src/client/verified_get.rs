@@ -1,4 +1,4 @@
-//! Verified reads of keys. Must never return a value that failed verification.
+//! Verified point reads. Only values that pass verification are returned.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use crate::reason::Reason;
 use crate::verifier::VaultTrust;
 use crate::verifier::question::{ReadQuestion, VerifiedOptions};
 
-/// A verified answer.
+/// The result of a verified read.
 #[derive(Clone, Debug)]
 pub struct VerifiedGet {
     /// The verified content: the block, the checkpoint over it, and one result for each key.
     pub proved: VerifiedAnswer,
-    /// Size of the answer's proof in bytes.
+    /// Size of the proof in bytes.
     pub proof_bytes: usize,
     /// Duration of the verification, without fetching.
     pub check_time: Duration,
@@ -47,7 +47,7 @@ impl VerifiedGet {
         }
     }
 
-    /// The answer with everything needed to verify it offline.
+    /// The result with everything needed to verify it offline.
     pub fn saved_proof(&self) -> SavedProof {
         let subject = match self.at_height {
             None => Subject::Latest(self.step.clone()),
@@ -58,8 +58,8 @@ impl VerifiedGet {
 }
 
 impl Client {
-    /// Reads keys of a vault, present or absent, and verifies the proof. The answer's checkpoint is stored, on disk if
-    /// there is a state directory, before this returns.
+    /// Reads keys of a vault and verifies the proofs of their presence or absence. The response's checkpoint is stored
+    /// (on disk if there is a state directory) before this returns.
     pub async fn verified_get(
         &self,
         vault: VaultRef,
@@ -86,7 +86,7 @@ impl Client {
         vault: VaultRef,
         height: u64,
     ) -> Result<Option<BlockHeader>, ClientError> {
-        // A read needs a key. Every role may ask for this one, even in `_system`.
+        // A read needs a key, and every role may read this one, even in `_system`.
         let keys = [StateKey::entity(CLUSTER_KEY)];
         match self.verified_get(vault, &keys, VerifiedOptions::at_height(height)).await {
             Ok(read) => Ok(Some(read.proved.block.header)),

@@ -1,5 +1,6 @@
-//! Verified lists, page by page. Must never return an item of a page that failed verification, nor call a list complete
-//! before its last page was verified.
+//! Paginated verified lists.
+//!
+//! Items are returned only after their page is verified, and a list is complete only after its last page is verified.
 
 use std::sync::Arc;
 
@@ -44,7 +45,7 @@ struct OpenList {
     step: ListStep,
 }
 
-/// A whole list, proved.
+/// A complete, verified list.
 #[derive(Debug)]
 pub struct CompleteList {
     /// The query that was answered.
@@ -97,9 +98,9 @@ impl ProofQuestion for FirstPage<'_> {
 }
 
 impl Client {
-    /// Lists what is under a prefix, with proof that none is missing. `page_items` is the page size; 0 selects the
-    /// server's default. The proof of completeness assumes that at least one of the counted signers computed the state
-    /// root honestly.
+    /// Lists the keys under a prefix, with a completeness proof. `page_items` is the page size; 0 selects the server's
+    /// default. The completeness proof assumes that at least one of the counted signers computed the state root
+    /// honestly.
     pub fn verified_list(
         &self,
         vault: VaultRef,
@@ -125,7 +126,7 @@ impl Client {
         Ok(VerifiedPages { client, vault, request, list, options, keeps_pages, begun })
     }
 
-    /// A whole list at once, up to `items_max` items, with a proof that can be saved. Errors: there are more.
+    /// Fetches a complete list with a proof that can be saved. Fails if it has more than `items_max` items.
     pub async fn whole_verified_list(
         &self,
         vault: VaultRef,
@@ -143,7 +144,7 @@ impl Client {
             }
         }
         let query = pages.query();
-        let begun = pages.begun.expect("a list without a first page has failed");
+        let begun = pages.begun.expect("the first page was fetched above");
         let OpenList { progress, voters, step } = *begun;
         let block = progress.block().clone();
         let saved_proof = SavedProof::new(voters.steps.clone(), Subject::List(step));

@@ -1,8 +1,8 @@
 //! Namespace names, resolved with a proof from `_system`.
 //!
-//! Proofs are bound to a namespace's ID, not to its name. A name that one node resolves lets that node choose whose
-//! vault is verified. Names can be changed and reused, so the mapping is read linearizably and never cached; it is as
-//! fresh as any verified read.
+//! Proofs are bound to a namespace's ID, not to its name, so an unverified lookup would let a node choose which vault
+//! is verified. Names can be changed and reused, so the mapping is read linearizably and never cached; it is as fresh
+//! as any verified read.
 
 use ledger_proof::system_entity::{
     NamespaceEntity, NamespaceNameEntity, SystemEntity, namespace_key, namespace_name_key,

@@ -1,4 +1,4 @@
-//! Watches a vault: every block from a height on, each once, in order, across broken streams.
+//! Block watch: delivers every block from a start height exactly once and in order, resuming after stream failures.
 
 use ledger_proto::convert::times;
 use ledger_proto::{method, v1};
@@ -12,18 +12,18 @@ use crate::transport::leaders::Route;
 use crate::transport::reconnecting_stream::ReconnectingStream;
 use crate::wire::{digest, wire_vault};
 
-/// How often a stream that skips blocks is reopened before the watch ends with an error.
+/// Maximum reconnects after a stream skips blocks, before the watch returns an error.
 const GAPS_MAX: u32 = 3;
 
 /// An announced block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct BlockNotice {
     pub vault: VaultRef,
     pub height: u64,
     pub block_hash: Digest,
     pub state_root: Digest,
-    /// Its timestamp, Unix nanoseconds.
+    /// Block timestamp in Unix nanoseconds.
     pub timestamp_ns: u64,
 }
 
@@ -52,14 +52,14 @@ impl Client {
 }
 
 impl BlockWatch {
-    /// The height of the next block: where another watch would have to start in order to continue.
+    /// Height of the next block. A new watch can resume from it.
     pub fn next_height(&self) -> u64 {
         self.next_height
     }
 
-    /// Waits for the next block. A broken stream is reopened where it broke. Errors: a refusal that retrying cannot
-    /// resolve; no node accepts the watch within the client's deadline. After an error the watch can be used again and
-    /// continues at the same block.
+    /// Waits for the next block, reconnecting if the stream fails. Returns an error if the failure is not retryable or
+    /// no node accepts the watch before the client's deadline. The watch remains usable after an error and resumes at
+    /// the same block.
     pub async fn next(&mut self) -> Result<BlockNotice, ClientError> {
         loop {
             let open = open(&self.transport, self.vault, self.next_height);

@@ -1,7 +1,7 @@
-//! Watches changes: the keys that each block of a vault changes, in order, across broken streams.
+//! Change watch: delivers the keys that each block changes, in order, resuming after stream failures.
 //!
-//! Owns the position of a watch. Must never return part of a block: a cache that has applied a block's changes knows
-//! that it has all of them.
+//! A block's changes are delivered atomically, even if they span several messages, so a cache never applies part of a
+//! block.
 
 use ledger_proto::{method, v1};
 use ledger_types::{Digest, VaultRef};
@@ -17,7 +17,7 @@ use crate::wire::{digest, wire_vault};
 /// Response header with the first height that a watch reports.
 const START_HEIGHT: &str = "ledger-start-height";
 
-/// Options of a watch of changes.
+/// Options of a change watch.
 #[derive(Clone, Debug, Default)]
 pub struct ChangeOptions {
     /// The first block to report, at least 1; `None` for the block after the tip.
@@ -26,18 +26,18 @@ pub struct ChangeOptions {
     pub filters: Vec<v1::ChangeFilter>,
     /// Whether to include the values of entities.
     pub include_values: bool,
-    /// Longest time between messages of the server in milliseconds, from 1,000 to 60,000; `None` for its default.
+    /// Heartbeat interval in milliseconds, from 1,000 to 60,000; `None` for the server's default.
     pub heartbeat_ms: Option<u32>,
 }
 
-/// A message of a watch of changes.
+/// An event from a change watch.
 #[derive(Clone, PartialEq, Debug)]
 pub enum ChangeNotice {
     /// A block changed these keys, in this order.
     Block {
-        /// Its height.
+        /// Block height.
         height: u64,
-        /// Its hash.
+        /// Block hash.
         block_hash: Digest,
         /// The changes that match the filters.
         changes: Vec<v1::Change>,
@@ -46,7 +46,7 @@ pub enum ChangeNotice {
     Heartbeat {
         /// The next height of the watch.
         next_height: u64,
-        /// The newest height known to the answering node.
+        /// The newest height known to the responding node.
         tip_height: u64,
     },
 }
@@ -65,7 +65,7 @@ pub struct ChangeWatch {
 struct WatchPosition {
     /// The first block that was not completely reported, if known.
     next_height: Option<u64>,
-    /// Height and changes so far of a block that is still incomplete.
+    /// Height and buffered changes of a partially received block.
     begun: Option<(u64, Vec<v1::Change>)>,
 }
 
@@ -79,15 +79,15 @@ impl Client {
 }
 
 impl ChangeWatch {
-    /// The block at which another watch would have to start in order to continue; `None` until a watch that begins
-    /// at the tip has opened its first stream.
+    /// The height from which a new watch can resume; `None` until a watch that starts at the tip has opened its first
+    /// stream.
     pub fn next_height(&self) -> Option<u64> {
         self.place.next_height
     }
 
-    /// Waits for the next block with changes, or a heartbeat. A broken stream is reopened where it broke. Errors: a
-    /// refusal that retrying cannot resolve; a malformed answer; no node accepts the watch within the client's
-    /// deadline. After an error the watch can be used again and continues at the same block.
+    /// Waits for the next block with changes, or a heartbeat, reconnecting if the stream fails. Returns an error if the
+    /// failure is not retryable, a response is malformed, or no node accepts the watch before the client's deadline.
+    /// The watch remains usable after an error and resumes at the same block.
     pub async fn next(&mut self) -> Result<ChangeNotice, ClientError> {
         loop {
             let open =
@@ -137,7 +137,7 @@ async fn open(
 }
 
 impl WatchPosition {
-    /// Processes an answer; `None` if its block continues in the next one, or was already reported.
+    /// Processes a response. Returns `None` if its block continues in the next response or was already delivered.
     fn accept(
         &mut self,
         answer: v1::WatchChangesResponse,
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_handed_out_whole_and_once() {
+    fn change_watch_delivers_each_block_atomically_and_once() {
         let mut watch = WatchPosition { next_height: Some(3), begun: None };
         let keys = |notice: Option<ChangeNotice>| match notice {
             Some(ChangeNotice::Block { height, changes, .. }) => Some((height, changes.len())),
@@ -203,7 +203,7 @@ mod tests {
         };
         assert_eq!(watch.accept(answer(2, &["old"], false)).expect("reported before"), None);
         assert_eq!(watch.accept(answer(4, &["a", "b"], true)).expect("its beginning"), None);
-        assert_eq!(watch.next_height, Some(3), "a part is not behind the client");
+        assert_eq!(watch.next_height, Some(3), "a partial block does not advance the position");
         let whole = watch.accept(answer(4, &["c"], false)).expect("its end");
         assert_eq!((keys(whole), watch.next_height), (Some((4, 3)), Some(5)));
         watch.accept(answer(5, &["a"], true)).expect("its beginning");

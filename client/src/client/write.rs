@@ -1,4 +1,4 @@
-//! Writes. Each call draws one idempotency key, and every attempt of the call carries it.
+//! Writes. Each call generates one idempotency key and sends it with every attempt.
 
 use ledger_proto::method;
 use ledger_types::limits::OPERATIONS_MAX;
@@ -20,7 +20,8 @@ impl Client {
         vault: VaultRef,
         operations: Vec<Operation>,
     ) -> Result<WriteAck, ClientError> {
-        // A node ends a stream at a message that it cannot decode, which would fail the other writes on it.
+        // A node closes the stream on a message that it cannot decode, which would fail the other writes on that
+        // stream.
         let may_stream = operations.len() <= OPERATIONS_MAX;
         let body = write_request(self.client_id(), vault, operations)?;
         let in_flight = self.writes.begin();
@@ -45,8 +46,8 @@ impl Client {
         answered(self.transport.call_encoded(method::BATCH_WRITE, kind, body).await?, batch_ack)
     }
 
-    /// Creates a pipeline of writes. Each write has this client's deadline, including retries, counted from the moment
-    /// at which the window had room for it.
+    /// Creates a write pipeline. Each write has this client's deadline, including retries, measured from when it enters
+    /// the in-flight window.
     pub fn write_pipeline(&self, options: PipelineOptions) -> WritePipeline {
         WritePipeline::new(self.transport.clone(), options)
     }

@@ -1,10 +1,10 @@
-//! The answers of a made-up cluster, for tests. The command-line tool's tests have this file as well.
+//! Status response fixtures for tests. Also included by the CLI's tests.
 
 use ledger_proto::v1;
 
 use super::{ClientError, NodeAnswer};
 
-/// The answers of a cluster whose nodes 1, 2, … are called 0, 1, …; shards are placed on these nodes.
+/// Status responses of a cluster whose nodes 1, 2, … are named 0, 1, …. `shards` lists the voters of each shard.
 pub(super) fn answers(nodes: u64, down: &[u64], shards: &[&[u64]]) -> Vec<NodeAnswer> {
     let placed = shards.iter().enumerate().map(|(number, voters)| v1::ShardPlacement {
         shard: number as u64,

@@ -9,22 +9,22 @@ use ledger_proto::v1;
 
 use super::{counted, joined};
 
-/// A shard.
+/// Health of one shard.
 #[derive(Clone, Debug, Default)]
 pub struct ShardHealth {
-    /// Its number.
+    /// Shard ID.
     pub number: u64,
     /// Name of its leader, if a node knows one.
     pub leader: Option<String>,
     /// Names of its voters.
     pub voters: Vec<String>,
-    /// Vaults that it owns.
+    /// Number of vaults that it owns.
     pub vaults: u64,
-    /// A majority of its voters runs.
+    /// True if a quorum of its voters is running.
     pub has_majority: bool,
-    /// It would still have a quorum of healthy voters without any one of them.
+    /// True if it would still have a healthy quorum after losing any one voter.
     pub has_spare: bool,
-    /// What is wrong, or what to do about it. A voter that is merely unreachable is reported with its node instead.
+    /// The problem or its remedy. A voter that is merely unreachable is reported with its node instead.
     pub problem: Option<String>,
     /// Which writes fail because of the problem.
     pub outage: Option<Outage>,
@@ -33,13 +33,13 @@ pub struct ShardHealth {
 /// The writes that a shard rejects or stalls.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Outage {
-    /// Those of all its vaults.
+    /// Writes to all of its vaults.
     Shard,
-    /// Those of this many vaults.
+    /// Writes to this many vaults.
     Vaults(u64),
 }
 
-/// A replica on a node that answered.
+/// A replica on a node that responded.
 #[derive(Clone, Copy)]
 struct Replica<'a> {
     node: &'a v1::NodeSummary,
@@ -64,21 +64,21 @@ type Condition = fn(&Replica<'_>) -> bool;
 
 /// Why a running replica is not a full, current copy, with the text that precedes the names of the nodes.
 const REPLICA_FAULTS: [(Condition, &str); 5] = [
-    (|one| one.is_damaged(), "damaged and being rebuilt on"),
+    (|one| one.is_damaged(), "replica is corrupt and being rebuilt on"),
     (|one| one.status.diverged_vaults > 0, "vaults are in quarantine on"),
     (|one| one.is_disk_full(), "the disk is full on"),
     (|one| one.status.is_leaderless, "no contact with the leader on"),
     (|one| one.status.is_lagging, "the replica lags behind on"),
 ];
 
-/// What all answers say about one shard.
+/// All status responses about one shard.
 pub(super) struct ShardView<'a> {
     placement: &'a v1::ShardPlacement,
     /// By node number.
     replicas: BTreeMap<u64, Replica<'a>>,
     /// Members of the cluster by number.
     names: &'a BTreeMap<u64, &'a str>,
-    /// Numbers of the nodes that answered.
+    /// IDs of the nodes that responded.
     answered: BTreeSet<u64>,
 }
 
@@ -130,7 +130,7 @@ impl<'a> ShardView<'a> {
         }
         let leader = self.leader();
         let voters = self.current_voters();
-        // A leader rejects new data unless a majority has room. It assumes that of voters that are down.
+        // A leader rejects new data unless a quorum has free space. It assumes that unreachable voters do.
         let is_out_of_space = voters.len() - self.count(voters, |one| one.is_disk_low())
             < quorum(voters)
             || !self.has_quorum(|one| !one.is_disk_full())
@@ -142,14 +142,14 @@ impl<'a> ShardView<'a> {
         let is_draining = |one: &Replica<'_>| {
             matches!(one.node.state(), v1::NodeState::Draining | v1::NodeState::Stopping)
         };
-        // Catches what no other check names, such as a disk that hangs.
+        // Catches failures that no other check identifies, such as a hung disk.
         let is_unconfirmed = self.placement.shard == 0
             && self.replicas.values().all(|one| one.node.state() == v1::NodeState::NoQuorum);
         let problem = if is_out_of_space {
             format!("disk space is low on {}", self.nodes_with(|one| one.is_disk_low()))
         } else if is_stopped {
             let nodes = self.nodes_with(|one| one.status.is_stopped);
-            self.all_damaged().unwrap_or_else(|| format!("damaged and stopped on {nodes}"))
+            self.all_damaged().unwrap_or_else(|| format!("replica is corrupt and stopped on {nodes}"))
         } else if leader.is_none() && !self.has_quorum(|one| !one.status.is_leaderless) {
             let nodes = self.nodes_with(|one| one.status.is_leaderless);
             format!("no leader is elected on {nodes}; check the network between the nodes")
@@ -158,7 +158,7 @@ impl<'a> ShardView<'a> {
         } else if is_unconfirmed {
             format!("no quorum responds to {}", self.nodes_with(|_| true))
         } else if self.placement.is_recovering {
-            "its vaults are closed until the quorum recovery ends".to_owned()
+            "its vaults are unavailable until the quorum recovery ends".to_owned()
         } else {
             return None;
         };
@@ -176,7 +176,7 @@ impl<'a> ShardView<'a> {
         Some((leader.status.diverged_vaults, problem))
     }
 
-    /// What is wrong with a shard that accepts writes.
+    /// The problem, if any, of a shard that still accepts writes.
     fn degradation(&self) -> Option<String> {
         let fault = REPLICA_FAULTS
             .iter()
@@ -187,11 +187,11 @@ impl<'a> ShardView<'a> {
         self.all_damaged()
             .or(fault)
             .or_else(|| self.under_replication())
-            .or_else(|| is_electing.then(|| "elects a leader".to_owned()))
+            .or_else(|| is_electing.then(|| "leader election in progress".to_owned()))
     }
 
     fn all_damaged(&self) -> Option<String> {
-        let text = "every replica is damaged; see docs/operations/vault-repair.md";
+        let text = "every replica is corrupt; see docs/operations/vault-repair.md";
         self.replicas.values().all(Replica::is_damaged).then(|| text.to_owned())
     }
 
@@ -213,7 +213,7 @@ impl<'a> ShardView<'a> {
         (count < wanted).then(|| format!("{count} of {}{advice}", counted(wanted, "replica")))
     }
 
-    /// The leader of the highest term that a replica reports, if its node answered and a quorum runs.
+    /// The leader of the highest reported term, if its node responded and a quorum is running.
     fn leader(&self) -> Option<Replica<'a>> {
         let following = self.replicas.values().filter(|one| one.status.leader_node_id != 0);
         let leader = following.max_by_key(|one| one.status.term)?.status.leader_node_id;
@@ -262,7 +262,7 @@ fn quorum(voters: &[u64]) -> usize {
     voters.len() / 2 + 1
 }
 
-/// Which nodes to start so that a shard has a majority again.
+/// Advice on which nodes to start to restore quorum.
 fn to_start(down: Vec<String>, needed: usize) -> String {
     match (down.len(), needed) {
         (1, _) => format!("start node {}", down[0]),

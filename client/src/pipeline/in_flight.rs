@@ -1,7 +1,6 @@
-//! Moves plain writes to shared streams under load, when many are in progress at once.
+//! Switches individual writes to a shared pipeline when many are in flight.
 //!
-//! Owns the count of a client's writes and the pipeline that they share. Must never make one write wait for another: a
-//! write bypasses a full pipeline, and keeps the deadline of its own call.
+//! A write never waits for another one: it bypasses a full pipeline, and keeps the deadline of its own call.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,13 +19,13 @@ use crate::transport::progress::CallKind;
 #[derive(Debug)]
 pub(crate) struct InFlightWrites {
     count: AtomicUsize,
-    /// From this many writes on they share streams.
+    /// Number of in-flight writes at which they start to share streams.
     streams_from: usize,
-    /// Its streams close by themselves when they are idle.
+    /// Its streams close automatically when idle.
     pipeline: OnceLock<WritePipeline>,
 }
 
-/// A write in progress; dropping it ends the count.
+/// Guard that counts one write as in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlightWrite<'a> {
     all: &'a InFlightWrites,
@@ -35,7 +34,7 @@ pub(crate) struct InFlightWrite<'a> {
 }
 
 impl InFlightWrites {
-    /// No writes yet. From `streams_from` on they share streams.
+    /// Creates the counter. Writes share streams once `streams_from` are in flight.
     pub(crate) fn new(streams_from: usize) -> InFlightWrites {
         InFlightWrites { count: AtomicUsize::new(0), streams_from, pipeline: OnceLock::new() }
     }

@@ -1,7 +1,8 @@
-//! The stream to one node: the writes that wait for it, those in progress on it, and those left when it ends.
+//! The write stream to one node, with its queued and in-flight writes.
 //!
-//! Owns the numbers that match answers to writes. A write that was never passed to the transport cannot have happened;
-//! one that was and has no answer may have. Must never decide what is resent.
+//! Responses are matched to writes by correlation ID. When a stream ends, a write that was still queued cannot have
+//! been executed, while an unacknowledged one may have been. The link only reports which case applies; the pipeline
+//! decides whether to retry.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::{Pin, pin};
@@ -44,7 +45,7 @@ struct EncodedWrite {
 #[derive(Debug)]
 pub(super) struct Link {
     state: Mutex<State>,
-    /// Notified when something waits while no stream is open, or no more writes can be submitted.
+    /// Notified when a write is queued while no stream is open, and when the pipeline closes.
     woken: Notify,
 }
 
@@ -53,9 +54,9 @@ struct State {
     waiting: VecDeque<Entry>,
     in_flight: HashMap<u64, Entry>,
     next_id: u64,
-    /// Number of the current stream, so that a remnant of an earlier one takes nothing from it.
+    /// Generation of the current stream. Prevents a stale stream from dequeuing writes.
     stream: u64,
-    /// The waker of the open stream's transport, to be woken when a write waits.
+    /// Waker of the open stream's transport, woken when a write is queued.
     sender: Option<Waker>,
     /// Nothing more is sent on the open stream.
     is_ending: bool,
@@ -66,7 +67,7 @@ struct State {
 }
 
 impl Link {
-    /// A link to the node, with the task that serves it and its first write.
+    /// Creates a link to the node, queues its first write, and spawns its task.
     pub(super) fn start(
         shared: Arc<PipelineState>,
         node: Arc<Node>,
@@ -119,7 +120,7 @@ impl Link {
         }
     }
 
-    /// Ends the open stream: writes in progress are still answered, queued ones use the next stream.
+    /// Half-closes the stream: in-flight writes still get responses, and queued ones use the next stream.
     fn end_stream(&self) {
         let mut state = self.state.lock();
         state.is_ending = true;
@@ -208,7 +209,7 @@ async fn serve(guard: LinkGuard, shared: Arc<PipelineState>, node: Arc<Node>) {
         match ended {
             Ok(()) => {
                 for entry in sent {
-                    let failure = Failure::Broken("the stream ended without an answer".to_owned());
+                    let failure = Failure::Broken("stream ended without a response".to_owned());
                     shared.failed(entry, &node, failure);
                 }
                 for entry in waiting {
@@ -231,7 +232,7 @@ async fn serve(guard: LinkGuard, shared: Arc<PipelineState>, node: Arc<Node>) {
 
 /// Why a stream ended early.
 enum StreamError {
-    /// The node has no room for another stream, or a proxy does not route it. No write was read.
+    /// The node is at its stream limit, or a proxy does not route the method. No write was read.
     Refused,
     Failed(Status),
 }
@@ -262,7 +263,7 @@ async fn one_stream(
             opened = &mut opening => break opened.map_err(StreamError::of_opening)?.into_inner(),
             _ = ticker.tick() => {
                 give_up_late(link, shared, node);
-                // No caller waits for it any more.
+                // All writes have timed out, so the stream is no longer needed.
                 if link.is_idle() {
                     return Ok(());
                 }
@@ -289,7 +290,7 @@ async fn one_stream(
     }
 }
 
-/// Processes one answer.
+/// Processes one response.
 fn take_answer(
     message: v1::WriteStreamResponse,
     link: &Link,
@@ -297,7 +298,7 @@ fn take_answer(
     node: &Arc<Node>,
 ) {
     let entry = link.state.lock().in_flight.remove(&message.correlation_id);
-    // The answer to a timed-out attempt may still arrive.
+    // The response to a timed-out attempt may still arrive.
     let Some(entry) = entry else { return };
     if message.leader_address.is_some() || message.group.is_some() {
         let shard = message.group.map(ShardId);
@@ -309,7 +310,7 @@ fn take_answer(
         Some(Answer::Refusal(refusal)) => {
             shared.failed(entry, node, Failure::refused(ServerError::from_refusal(refusal)));
         }
-        None => shared.failed(entry, node, Failure::Broken("an empty answer came".to_owned())),
+        None => shared.failed(entry, node, Failure::Broken("received an empty response".to_owned())),
     }
 }
 

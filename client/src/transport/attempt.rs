@@ -1,6 +1,6 @@
 //! Classifies a failed attempt: whether the request may have been executed, and what to do next.
 //!
-//! The only place that decides about retries. Must never wait or send.
+//! All retry decisions are made here. The module does no I/O.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(crate) enum Failure {
     /// The connection broke while the request was in progress.
     Broken(String),
     TimedOut,
-    /// The node answered with an error.
+    /// The node responded with an error.
     Refused(Box<ServerError>),
 }
 
@@ -34,9 +34,9 @@ impl From<Status> for Failure {
 /// What to do after a failed attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum NextStep {
-    /// Give up: another attempt would end the same way or do harm.
+    /// Do not retry: another attempt would fail the same way or be unsafe.
     GiveUp,
-    /// Retry at once on the given node.
+    /// Retry immediately on the given node.
     Follow(String),
     /// Retry on another node after the backoff.
     Elsewhere,
@@ -66,10 +66,10 @@ impl Failure {
         Failure::refused(ServerError::from_status(status))
     }
 
-    /// A refusal, also of a single request on a stream.
+    /// Classifies a server error, including one for a single request on a stream.
     pub(crate) fn refused(error: ServerError) -> Failure {
         match (error.code, &error.reason) {
-            // With a reason it comes from a node, which guarantees that nothing was done.
+            // A timeout with a reason comes from a node, which guarantees that the request had no effect.
             (Code::DeadlineExceeded, Reason::Missing) => Failure::TimedOut,
             _ => Failure::Refused(Box::new(error)),
         }
@@ -83,7 +83,7 @@ impl Failure {
                 Failure::NotConnected(message.clone())
             }
             Failure::Refused(error) => Failure::NotConnected(error.to_string()),
-            Failure::TimedOut => Failure::NotConnected("the stream was not opened in time".into()),
+            Failure::TimedOut => Failure::NotConnected("timed out opening the stream".into()),
         }
     }
 
@@ -92,8 +92,8 @@ impl Failure {
         match self {
             Failure::NotConnected(_) => false,
             Failure::Broken(_) | Failure::TimedOut => true,
-            // A node that gives a reason also reports an unknown outcome as such. Without a reason the answer comes
-            // from a proxy, which cannot know.
+            // A node reports an unknown outcome explicitly. An error without a reason comes from a proxy, which cannot
+            // know the outcome.
             Failure::Refused(error) => match error.reason {
                 Reason::OutcomeUnknown => true,
                 Reason::Missing => matches!(
@@ -154,9 +154,9 @@ impl Failure {
         let unreachable =
             |message| ClientError::Unreachable { address: address.to_owned(), message };
         match self {
-            Failure::NotConnected(message) => unreachable(format!("cannot connect: {message}")),
-            Failure::Broken(message) => unreachable(format!("the connection broke: {message}")),
-            Failure::TimedOut => unreachable("no answer in time".to_owned()),
+            Failure::NotConnected(message) => unreachable(format!("failed to connect: {message}")),
+            Failure::Broken(message) => unreachable(format!("connection lost: {message}")),
+            Failure::TimedOut => unreachable("request timed out".to_owned()),
             Failure::Refused(error) => ClientError::Server(error),
         }
     }
@@ -171,14 +171,14 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     last.to_string()
 }
 
-/// The shard that answered and its leader, from the metadata of the answer.
+/// The responding shard and its leader, from the response metadata.
 pub(crate) fn reported_leader(metadata: &MetadataMap) -> (Option<ShardId>, Option<&str>) {
     let text = |name| metadata.get(name).and_then(|value| value.to_str().ok());
     let shard = text("ledger-group").and_then(|text| text.parse().ok()).map(ShardId);
     (shard, text("ledger-leader").filter(|text| !text.is_empty()))
 }
 
-/// The same from the metadata of a refusal.
+/// The shard and its leader, from the metadata of an error.
 pub(crate) fn reported_leader_of(error: &ServerError) -> (Option<ShardId>, Option<&str>) {
     let shard = error.metadata.get("group").and_then(|text| text.parse().ok()).map(ShardId);
     (shard, error.leader_address())
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_repeated_only_where_that_helps_and_is_safe() {
+    fn next_step_retries_only_transient_errors() {
         let reads = |failure: Failure| failure.next(Effect::Reads);
         let follow = NextStep::Follow("n2:50051".to_owned());
         assert_eq!(reads(refusal(Code::Unavailable, "NOT_LEADER", Some(50))), follow);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_outcome_is_repeated_only_under_a_key() {
+    fn unknown_outcome_is_retried_only_for_idempotent_writes() {
         let unknown = refusal(Code::Unknown, "OUTCOME_UNKNOWN", None);
         assert!(unknown.may_have_happened());
         assert_eq!(unknown.next(Effect::WritesOnce), NextStep::Elsewhere);

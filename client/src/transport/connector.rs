@@ -1,7 +1,7 @@
-//! How a connection is opened that is not a plain one: encrypted, or through a socket on this machine.
+//! Connectors for TLS and Unix domain sockets.
 //!
-//! Owns the TLS settings, which it reads again for each new connection, so that renewed files count at once. Must never
-//! connect to a node whose certificate its authorities do not vouch for.
+//! The TLS files are reloaded for each new connection, so renewed certificates take effect immediately. The node's
+//! certificate is always verified against the configured CAs.
 
 use std::fmt;
 use std::future::Future;
@@ -24,19 +24,19 @@ use tonic::codegen::http::Uri;
 
 use crate::error::ClientError;
 
-/// What the address of a socket begins with; its path follows.
+/// Prefix of a Unix socket address; the path follows.
 pub(crate) const SOCKET_PREFIX: &str = "unix:";
 
 /// Opens connections to one address.
 #[derive(Clone, Debug)]
 pub(crate) enum Connector {
-    /// To a host and port, with the files of this directory.
+    /// TLS over TCP, with the certificate files in this directory.
     Encrypted(Arc<Path>),
-    /// To this socket.
+    /// The Unix socket at this path.
     Socket(PathBuf),
 }
 
-/// A stream in both directions.
+/// A bidirectional byte stream.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
@@ -78,15 +78,15 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// The cryptography of all TLS connections. A post-quantum exchange would need another library, whose C code takes as long
-/// to compile as the rest of the node.
-#[expect(deprecated, reason = "for want of that exchange")]
+/// The crypto provider for all TLS connections. Post-quantum key exchange would need another library, whose C code
+/// takes as long to compile as the rest of the node.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange")]
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// The settings in a directory: `ca.crt` has the authorities of the nodes, `tls.crt` and `tls.key` prove who this client
-/// is, if they are there.
+/// Loads the TLS configuration from a directory: `ca.crt` holds the CA certificates for the nodes, and the optional
+/// `tls.crt` and `tls.key` hold the client certificate.
 pub(crate) fn tls_config(directory: &Path) -> Result<ClientConfig, ClientError> {
     let mut roots = RootCertStore::empty();
     for authority in certificates(&directory.join("ca.crt"))? {
@@ -98,7 +98,7 @@ pub(crate) fn tls_config(directory: &Path) -> Result<ClientConfig, ClientError> 
         .with_root_certificates(roots);
     let (certificate, key) = (directory.join("tls.crt"), directory.join("tls.key"));
     let mut config = match certificate.exists() {
-        false if key.exists() => return Err(unusable(&key, &"there is no tls.crt beside it")),
+        false if key.exists() => return Err(unusable(&key, &"tls.crt is missing from the same directory")),
         false => builder.with_no_client_auth(),
         true => {
             let secret = read(&key, PrivateKeyDer::from_pem_slice)?;
@@ -114,7 +114,7 @@ pub(crate) fn tls_config(directory: &Path) -> Result<ClientConfig, ClientError> 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ClientError> {
     let all =
         read(path, |bytes| CertificateDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>())?;
-    if all.is_empty() { Err(unusable(path, &"it has no certificate")) } else { Ok(all) }
+    if all.is_empty() { Err(unusable(path, &"no certificate found")) } else { Ok(all) }
 }
 
 fn read<T>(
@@ -126,5 +126,5 @@ fn read<T>(
 }
 
 fn unusable(path: &Path, why: &dyn fmt::Display) -> ClientError {
-    ClientError::Config(format!("{} cannot be used: {why}", path.display()))
+    ClientError::Config(format!("failed to load {}: {why}", path.display()))
 }

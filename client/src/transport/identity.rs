@@ -1,7 +1,7 @@
 //! The identity under which a client writes: its name, and the secret that prevents others from using it.
 //!
-//! Owns the client's part of the request metadata. The secret is sent to nodes only; blocks contain its hash, which
-//! nobody can use to impersonate the client.
+//! The secret is sent only to nodes, as request metadata. Blocks contain only its hash, which cannot be used to
+//! impersonate the client.
 
 use std::fmt;
 use std::path::Path;
@@ -14,13 +14,13 @@ use crate::config::{ClientConfig, ClientGuard};
 use crate::error::ClientError;
 use crate::state_files::secret_text;
 
-/// Request metadata: the largest answer that the client accepts, in bytes.
+/// Request metadata key: the maximum response size that the client accepts, in bytes.
 const ANSWER_BYTES: &str = "x-ledger-answer-bytes-max";
 /// The file with a client's own secret in its state directory.
 const SECRET_FILE: &str = "client.secret";
-/// Fewest characters of a configured secret.
+/// Minimum length of a configured secret.
 const SECRET_LEN_MIN: usize = 16;
-/// Most characters of a secret.
+/// Maximum length of a secret.
 const SECRET_LEN_MAX: usize = 256;
 
 /// A client's identity as sent to nodes.
@@ -28,7 +28,7 @@ const SECRET_LEN_MAX: usize = 256;
 pub(crate) struct Identity {
     id: String,
     secret: Option<AsciiMetadataValue>,
-    /// Later processes will have the same secret.
+    /// True if the secret outlives this process.
     is_lasting: bool,
 }
 
@@ -39,7 +39,8 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// The identity from the settings. Errors: an invalid secret, no room for its hash, an unusable state directory.
+    /// Builds the identity from the settings. Fails if the secret is invalid, the ID is too long to append the hash, or
+    /// the state directory is unusable.
     pub(crate) fn new(config: &ClientConfig) -> Result<Identity, ClientError> {
         let name = &config.client_id;
         let (secret, is_lasting) = match (&config.client_guard, config.state_dir.as_deref()) {
@@ -52,12 +53,12 @@ impl Identity {
         };
         if name.len() + GUARD_LEN > CLIENT_ID_BYTES_MAX {
             let most = CLIENT_ID_BYTES_MAX - GUARD_LEN;
-            let what = format!("client_id must have at most {most} bytes beside its secret's hash");
+            let what = format!("client_id must be at most {most} bytes long when a client secret is used");
             return Err(ClientError::Config(what));
         }
         let id = guarded_client(name, secret.as_bytes());
         let secret = AsciiMetadataValue::try_from(&secret).ok().filter(|_| is_secret(&secret));
-        let malformed = "a client's secret must have 16 to 256 printable characters without spaces";
+        let malformed = "client secret must be 16 to 256 printable characters without spaces";
         let secret = secret.ok_or_else(|| ClientError::Config(malformed.to_owned()))?;
         Ok(Identity { id, secret: Some(secret), is_lasting })
     }
@@ -67,7 +68,7 @@ impl Identity {
         &self.id
     }
 
-    /// Another name that only holders of this client's secret can use; the name itself if no later process has it.
+    /// Binds `name` to this client's secret. Returns it unchanged if the secret does not outlive this process.
     pub(crate) fn guarded(&self, name: &str) -> String {
         match &self.secret {
             Some(secret) if self.is_lasting && name.len() + GUARD_LEN <= CLIENT_ID_BYTES_MAX => {
@@ -77,7 +78,7 @@ impl Identity {
         }
     }
 
-    /// Adds the client's identity and its largest accepted answer to the request metadata.
+    /// Adds the client's secret and maximum response size to the request metadata.
     pub(crate) fn introduce(&self, metadata: &mut MetadataMap) {
         metadata.insert(ANSWER_BYTES, AsciiMetadataValue::from(ANSWER_BYTES_MAX));
         if let Some(secret) = &self.secret {
@@ -101,7 +102,7 @@ fn kept(directory: &Path) -> Result<String, ClientError> {
     let text = secret_text(&path, drawn)?;
     match is_secret(&text) {
         true => Ok(text),
-        false => Err(ClientError::StateDamaged { path, what: "it is no secret".to_owned() }),
+        false => Err(ClientError::StateDamaged { path, what: "invalid client secret".to_owned() }),
     }
 }
 
@@ -125,19 +126,19 @@ mod tests {
     }
 
     #[test]
-    fn each_client_has_an_id_that_its_own_secret_opens() {
+    fn client_id_is_usable_only_with_its_secret() {
         let (one, other) = (config(ClientGuard::Own), config(ClientGuard::Own));
         let (one, other) = (Identity::new(&one).unwrap(), Identity::new(&other).unwrap());
         assert!(one.id().starts_with("engine#sha256:") && one.id() != other.id());
         assert!(may_use_client(one.id(), shown(&one).as_deref()));
         assert!(!may_use_client(one.id(), shown(&other).as_deref()));
-        assert_eq!(one.guarded("import"), "import", "no later process could go on with it");
+        assert_eq!(one.guarded("import"), "import", "no later process could resume it");
         let open = Identity::new(&config(ClientGuard::Open)).unwrap();
         assert_eq!((open.id(), shown(&open)), ("engine", None));
     }
 
     #[test]
-    fn a_secret_is_kept_in_the_state_directory_for_its_owner_alone() {
+    fn secret_is_persisted_with_owner_only_permissions() {
         let directory = tempfile::tempdir().unwrap();
         let mut config = config(ClientGuard::Own);
         config.state_dir = Some(directory.path().join("state"));
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_must_be_a_secret_and_never_shows() {
+    fn secret_is_validated_and_redacted() {
         let given = |text: &str| Identity::new(&config(ClientGuard::Secret(text.to_owned())));
         let identity = given("0123456789abcdef").unwrap();
         assert!(!format!("{identity:?} {:?}", ClientGuard::Secret("0123".into())).contains("0123"));

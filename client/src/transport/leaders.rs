@@ -1,5 +1,6 @@
-//! Which node leads a vault's shard, according to earlier answers. A cache of hints: a wrong one costs an extra hop,
-//! never a wrong answer.
+//! Leader cache: maps vaults to shards and shards to leaders, based on earlier responses.
+//!
+//! Entries are only hints. A stale one costs an extra hop but never affects correctness.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,28 +10,28 @@ use ledger_proto::method::Destination;
 use ledger_types::{ShardId, VaultRef};
 use parking_lot::Mutex;
 
-/// Vaults remembered; above this the cache is cleared.
+/// Maximum cached vaults. The cache is cleared when it is full.
 const VAULTS_MAX: usize = 65_536;
-/// Shards remembered; above this the cache is cleared.
+/// Maximum cached shards. The cache is cleared when it is full.
 const SHARDS_MAX: usize = 16_384;
 
-/// What a call concerns; decides which node to ask first.
+/// The target of a call; determines which node is tried first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Route {
     /// The leader of the vault's shard.
     Leader(VaultRef),
     /// The leader of the metadata shard.
     Directory,
-    /// Any node; the client still learns the vault's leader from the answer.
+    /// Any node. The client still learns the vault's leader from the response.
     Any(Option<VaultRef>),
 }
 
 impl Route {
-    /// The route to where a request about a vault, or about none, is executed.
+    /// The route for a method's destination and optional vault.
     pub(crate) fn to(destination: Destination, vault: Option<VaultRef>) -> Route {
         match (destination, vault) {
             (Destination::Receiver | Destination::AnyReplica, vault) => Route::Any(vault),
-            // The leader answers with any consistency.
+            // The leader can serve every consistency level.
             (Destination::VaultLeader | Destination::ByConsistency, Some(vault)) => {
                 Route::Leader(vault)
             }
@@ -38,7 +39,7 @@ impl Route {
         }
     }
 
-    /// The route of a read: only the leader can answer a linearizable one without an extra hop.
+    /// The route of a read. Only the leader can serve a linearizable read without an extra hop.
     pub(crate) fn of_read(vault: VaultRef, consistency: Consistency) -> Route {
         match consistency {
             Consistency::Eventual => Route::Any(Some(vault)),
@@ -97,7 +98,7 @@ impl Leaders {
         }
     }
 
-    /// Records the shard that answered for `route`, and its leader.
+    /// Records the shard that served `route`, and its leader.
     pub(crate) fn learn(&self, route: Route, shard: Option<ShardId>, leader: Option<&str>) {
         let mut known = self.known.lock();
         let Some(shard) = shard.or_else(|| known.shard(route)) else { return };
@@ -135,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_answer_teaches_every_vault_of_the_shard() {
+    fn leader_hint_applies_to_every_vault_of_shard() {
         let leaders = Leaders::default();
         let (first, second) = (VaultRef::new(1, 1), VaultRef::new(1, 2));
         leaders.learn(Route::Leader(first), Some(ShardId(4)), Some("a:1"));
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_directory_is_shard_zero() {
+    fn metadata_route_uses_shard_zero() {
         let leaders = Leaders::default();
         leaders.learn(Route::Directory, None, Some("c:1"));
         assert_eq!(leaders.lookup(Route::Directory).as_deref(), Some("c:1"));

@@ -1,7 +1,7 @@
-//! The nodes that a client knows and its connections to them.
+//! Connection pool for the known nodes.
 //!
-//! Connections are opened on first use and again after they broke. An unreachable node is skipped for a while if there
-//! is another. Must never interpret answers.
+//! Connections are opened lazily and reopened after a failure. An unreachable node is skipped with exponential backoff
+//! if another is available.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -27,13 +27,13 @@ use super::identity::Identity;
 use crate::config::ClientConfig;
 use crate::error::ClientError;
 
-/// Request metadata: the node must answer by itself, without forwarding, or refuse.
+/// Request metadata key: the node must serve the request locally and not forward it.
 const FORWARDED: &str = "ledger-forwarded";
-/// What the address of a node may begin with if connections are encrypted.
+/// Optional address prefix for TLS connections.
 const ENCRYPTED_PREFIX: &str = "https://";
-/// Nodes remembered. Another one takes the place of one that was never reached.
+/// Maximum known nodes. A new one evicts a node that has never responded.
 pub(crate) const NODES_MAX: usize = 1_024;
-/// HTTP/2 flow-control window of one stream, in bytes: lets an answer of this size arrive without a pause.
+/// HTTP/2 flow-control window of one stream, in bytes. A response of this size arrives without stalling.
 const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// HTTP/2 flow-control window of a connection, in bytes.
 const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
@@ -41,9 +41,9 @@ const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// A ping unanswered for this long closes the connection.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// An unreachable node is skipped for this long; the time doubles with each failure.
+/// Initial backoff for an unreachable node; doubles with each failure.
 const REST_MIN: Duration = Duration::from_millis(200);
-/// The longest time for which a node is skipped.
+/// Maximum backoff for an unreachable node.
 const REST_MAX: Duration = Duration::from_secs(10);
 
 /// One node and the connections to it.
@@ -59,13 +59,13 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Its address, `host:port`.
+    /// Node address, `host:port`.
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
-    /// Sends an encoded request and waits for the answer. With `stays_there` the node must answer from its own replica,
-    /// without forwarding, or refuse.
+    /// Sends an encoded request and waits for the response. With `stays_there`, the node must serve it from its local
+    /// replica and not forward it.
     pub(crate) async fn call<Q: BoundedMessage, R: BoundedMessage>(
         &self,
         method: Method<Q, R>,
@@ -82,7 +82,7 @@ impl Node {
         Ok(self.ready().await?.unary(request, path, EncodedCodec::default()).await?)
     }
 
-    /// Sends an encoded request and opens the stream of its answers.
+    /// Sends an encoded request and opens its response stream.
     pub(crate) async fn open_stream<Q: BoundedMessage, R: BoundedMessage>(
         &self,
         method: Method<Q, R>,
@@ -94,8 +94,8 @@ impl Node {
         Ok(transport.server_streaming(request, path, EncodedCodec::default()).await?)
     }
 
-    /// Opens a stream of requests and a stream of answers. Requests are sent as soon as they are ready, even before the
-    /// other side has answered. They may have another type than the method's if their encoding is the same.
+    /// Opens a bidirectional stream. Requests are sent as soon as they are ready, even before the response headers
+    /// arrive. Their type may differ from the method's if the encoding is the same.
     pub(crate) async fn exchange<Q: BoundedMessage, R: BoundedMessage, S>(
         &self,
         method: Method<Q, R>,
@@ -127,7 +127,7 @@ impl Node {
         request
     }
 
-    /// True once it has answered a call. Until then it may be anything that accepts connections.
+    /// True once the node has responded to a call. Until then, the peer could be anything that accepts connections.
     pub(crate) fn has_answered(&self) -> bool {
         self.has_answered.load(Ordering::Relaxed)
     }
@@ -139,7 +139,7 @@ pub(crate) struct Nodes {
     template: Template,
     started: Instant,
     known: RwLock<KnownNodes>,
-    /// The configured ones, which come first.
+    /// Number of configured nodes, which come first in the list.
     given: usize,
     rotation: AtomicUsize,
 }
@@ -161,8 +161,8 @@ struct KnownNodes {
 }
 
 impl KnownNodes {
-    /// Makes room for one more, at the cost of the oldest that never answered: others may have made it up. Those that are
-    /// given stay. False if there is no room.
+    /// If the list is full, evicts the oldest node that never responded, since a Byzantine node may have invented it.
+    /// Configured nodes are never evicted. Returns false if no node can be evicted.
     fn make_room(&mut self, given: usize) -> bool {
         if self.in_order.len() < NODES_MAX {
             return true;
@@ -183,7 +183,8 @@ impl Nodes {
     ) -> Result<Nodes, ClientError> {
         let tls_dir = config.tls_dir.as_deref().map(Arc::<Path>::from);
         let is_local = config.addresses.iter().all(|one| one.starts_with(SOCKET_PREFIX));
-        // Later it is read for each connection. Sockets do without, also if the files cannot be used.
+        // Validate the TLS files early; each connection reloads them. Socket-only clients work even if they are
+        // unusable.
         if let Some(directory) = tls_dir.as_ref().filter(|_| !is_local) {
             tls_config(directory)?;
         }
@@ -206,7 +207,7 @@ impl Nodes {
                 return Err(ClientError::Config(missing));
             }
             let node = nodes.get_or_add(address);
-            node.ok_or_else(|| ClientError::Config(format!("{address:?} is no address")))?;
+            node.ok_or_else(|| ClientError::Config(format!("invalid address {address:?}")))?;
         }
         nodes.given = nodes.known.get_mut().in_order.len();
         Ok(nodes)
@@ -241,8 +242,8 @@ impl Nodes {
         Some(node)
     }
 
-    /// The next node in rotation that is not skipped; for a write one that has answered before, if there is any;
-    /// `avoid` only if it is the only one.
+    /// Picks the next node round-robin, preferring nodes that are not in backoff and, for writes, nodes that have
+    /// responded before. Returns `avoid` only if it is the only node.
     pub(crate) fn next(&self, avoid: Option<&str>, writes: bool) -> Arc<Node> {
         let known = self.known.read();
         let count = known.in_order.len();
@@ -266,21 +267,21 @@ impl Nodes {
         addresses
     }
 
-    /// True while the node is skipped.
+    /// True while the node is in backoff.
     pub(crate) fn is_resting(&self, node: &Node) -> bool {
         let until_ms = node.resting_until_ms.load(Ordering::Relaxed);
         until_ms != 0 && until_ms > self.elapsed_ms()
     }
 
-    /// Records that the node was unreachable: it is skipped for a while.
+    /// Records that the node was unreachable, and starts its backoff.
     pub(crate) fn failed(&self, node: &Node) {
         let failures = node.failures.fetch_add(1, Ordering::Relaxed).min(16);
         let rest = REST_MIN.saturating_mul(1 << failures).min(REST_MAX);
-        let rest_ms = u64::try_from(rest.as_millis()).expect("the longest rest is seconds");
+        let rest_ms = u64::try_from(rest.as_millis()).expect("the backoff is at most a few seconds");
         node.resting_until_ms.store(self.elapsed_ms() + rest_ms, Ordering::Relaxed);
     }
 
-    /// Records that the node answered.
+    /// Records that the node responded, and resets its backoff.
     pub(crate) fn answered(&self, node: &Node) {
         if !node.has_answered() {
             node.has_answered.store(true, Ordering::Relaxed);
@@ -297,7 +298,8 @@ impl Nodes {
 }
 
 impl Template {
-    /// Prepares connections to an address; `None` if it is none, or not one for this client.
+    /// Returns a channel factory for an address; `None` if the address is invalid, or is remote for a socket-only
+    /// client.
     fn connect(&self, address: &str) -> Option<impl Fn() -> Channel + use<>> {
         let (endpoint, connector) = match (address.strip_prefix(SOCKET_PREFIX), &self.tls_dir) {
             (Some(path), _) => {
@@ -346,7 +348,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_node_has_one_name() {
+    async fn addresses_are_normalized_and_validated() {
         let nodes = nodes(&["127.0.0.1:1", "http://127.0.0.1:1/"]);
         assert_eq!(nodes.addresses(), ["127.0.0.1:1"]);
         assert!(nodes.get_or_add("no port").is_none());
@@ -355,14 +357,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_of_a_socket_connects_to_nothing_else() {
+    async fn socket_client_ignores_tcp_addresses() {
         let nodes = nodes(&["unix:/data/admin.sock"]);
         assert!(nodes.get_or_add("127.0.0.1:1").is_none());
         assert_eq!(nodes.addresses(), ["unix:/data/admin.sock"]);
     }
 
     #[test]
-    fn encryption_needs_authorities() {
+    fn tls_requires_ca_certificates() {
         let refused = |config: &ClientConfig| {
             let identity = Arc::new(Identity::new(config).unwrap());
             Nodes::new(config, &identity).unwrap_err().to_string()
@@ -371,11 +373,11 @@ mod tests {
         assert!(refused(&config).contains("needs tls_dir"));
         let directory = tempfile::tempdir().unwrap();
         config.tls_dir = Some(directory.path().to_owned());
-        assert!(refused(&config).contains("ca.crt cannot be used"));
+        assert!(refused(&config).contains("ca.crt: "));
     }
 
     #[tokio::test]
-    async fn made_up_nodes_leave_room_for_others() {
+    async fn full_pool_evicts_nodes_that_never_responded() {
         let nodes = nodes(&["127.0.0.1:1"]);
         let reached = nodes.get_or_add("127.0.0.1:2").unwrap();
         nodes.answered(&reached);
@@ -388,7 +390,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_failed_is_asked_last() {
+    async fn failed_node_is_tried_last() {
         let nodes = nodes(&["127.0.0.1:1", "127.0.0.1:2"]);
         let down = nodes.get_or_add("127.0.0.1:1").unwrap();
         nodes.failed(&down);

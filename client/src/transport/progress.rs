@@ -1,6 +1,4 @@
-//! What is known of one call between its attempts: its kind, its time, and how it failed so far.
-//!
-//! Must never wait or send.
+//! Per-call retry state: routing, deadline, backoff and earlier failures. Does no I/O.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +11,7 @@ use super::nodes::Node;
 use super::retry::Backoff;
 use crate::error::ClientError;
 
-/// With less time left than this another attempt is not worth its cost.
+/// Minimum remaining time for which another attempt is made.
 const ATTEMPT_MIN: Duration = Duration::from_millis(2);
 
 /// How a call is routed and retried.
@@ -31,7 +29,7 @@ impl CallKind {
         CallKind { route, effect: Effect::Reads }
     }
 
-    /// A call of this method about a vault, or about none.
+    /// The routing and effect of a method for an optional vault.
     pub(crate) fn of<Q: BoundedMessage, R: BoundedMessage>(
         method: Method<Q, R>,
         vault: Option<VaultRef>,
@@ -41,7 +39,7 @@ impl CallKind {
     }
 }
 
-/// An answer, and whether earlier attempts may still take effect.
+/// A response, and whether earlier attempts may still take effect.
 #[derive(Debug)]
 pub(crate) struct CallAnswer<R> {
     pub(crate) answer: R,
@@ -49,7 +47,7 @@ pub(crate) struct CallAnswer<R> {
     pub(crate) earlier_may_happen: bool,
 }
 
-/// How a failure is charged beyond the call itself: calls that fail together are charged once.
+/// How a failure affects state shared between calls. Calls that fail together are charged once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Charge {
     /// The node is counted as failed, and the retry is taken from the budget.
@@ -63,7 +61,7 @@ pub(crate) enum Charge {
 pub(crate) struct Progress {
     pub(super) started: Instant,
     pub(super) deadline: Instant,
-    /// Longest time for an attempt.
+    /// Timeout of one attempt.
     pub(super) attempt_max: Duration,
     pub(crate) kind: CallKind,
     pub(super) backoff: Backoff,
@@ -81,7 +79,7 @@ impl Progress {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// The time limit for the next attempt. Errors: no time is left.
+    /// The timeout of the next attempt. Fails if the deadline is too close or has passed.
     pub(crate) fn attempt_limit(&mut self) -> Result<Duration, ClientError> {
         let left = self.time_left();
         if left < ATTEMPT_MIN {
@@ -98,8 +96,7 @@ impl Progress {
         }
     }
 
-    /// The error of a call that ends with `error`: if this attempt or an earlier one may have changed something, the
-    /// caller gets an unknown outcome.
+    /// The final error of a call. Wraps `error` as an unknown outcome if any attempt may have taken effect.
     pub(super) fn give_up(&self, error: ClientError) -> ClientError {
         if self.may_have_happened {
             return ClientError::OutcomeUnknown(Box::new(error));

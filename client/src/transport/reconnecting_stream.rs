@@ -1,7 +1,6 @@
-//! A stream of answers that is reopened when it breaks.
+//! A response stream that reconnects with backoff after retryable errors.
 //!
-//! Owns the pauses between attempts, and which refusals end them. Must never hide that a stream broke: its reader knows
-//! where the next one must begin.
+//! Every disconnect is reported to the reader, because only the reader knows where the next stream must resume.
 
 use std::future::Future;
 
@@ -20,7 +19,7 @@ pub(crate) struct ReconnectingStream<T> {
     policy: RetryPolicy,
     stream: Option<Streaming<T>>,
     backoff: Backoff,
-    /// The last stream broke, so there is a pause before the next.
+    /// True if the last stream failed, so the next one is opened after a backoff.
     is_broken: bool,
 }
 
@@ -36,9 +35,10 @@ impl<T> ReconnectingStream<T> {
         }
     }
 
-    /// Waits for the next message of the stream, which `open` opens if there is none. `None`: it broke, and the next
-    /// call opens another one after a pause. Errors: those of `open`; a refusal that retrying cannot resolve. After an
-    /// error no stream is open. Cancel-safe.
+    /// Waits for the next message, using `open` if no stream is open. Returns `None` if the stream was interrupted; the
+    /// next call then reconnects after a backoff.
+    ///
+    /// Fails if `open` fails or the error is not retryable, and leaves no stream open. Cancel-safe.
     pub(crate) async fn message(
         &mut self,
         open: impl Future<Output = Result<Streaming<T>, ClientError>>,
@@ -75,7 +75,7 @@ impl<T> ReconnectingStream<T> {
         self.stream = None;
     }
 
-    /// Records that the stream delivered what was wanted: this resets the backoff.
+    /// Resets the backoff after the stream delivered a valid message.
     pub(crate) fn succeeded(&mut self) {
         self.backoff = Backoff::new(&self.policy);
     }

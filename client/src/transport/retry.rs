@@ -1,25 +1,25 @@
-//! How long to wait before a retry, and how many retries all calls together may make.
+//! Exponential backoff with jitter, and a client-wide retry budget.
 //!
-//! Must never decide whether a failure may be retried; `attempt` does.
+//! Whether a failure is retryable is decided in `attempt`.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rand::Rng;
 
-/// Longer than any client runs: the time in which a retry is added back if the policy adds none.
+/// Refill interval used when the policy's refill rate is 0: effectively never.
 const NEVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// How failed attempts are retried.
 #[derive(Clone, Debug)]
 pub struct RetryPolicy {
-    /// The first wait; it doubles with each further attempt.
+    /// Initial backoff; doubles with each attempt.
     pub backoff_min: Duration,
-    /// The longest wait.
+    /// Maximum backoff.
     pub backoff_max: Duration,
-    /// Retry budget: how many retries all calls of a client together may make at once.
+    /// Retry budget: the maximum burst of retries across all calls of a client.
     pub budget: u32,
-    /// Retries added back each second, up to `budget`.
+    /// Refill rate of the budget, in retries per second.
     pub budget_per_second: u32,
 }
 
@@ -46,8 +46,8 @@ impl Backoff {
         Backoff { next: policy.backoff_min.min(policy.backoff_max), max: policy.backoff_max }
     }
 
-    /// The next wait: between half and all of a time that doubles, so that clients that failed together do not retry
-    /// together.
+    /// The next delay: 50 to 100 % of an exponentially growing ceiling. The jitter keeps clients that failed together
+    /// from retrying together.
     pub(crate) fn wait(&mut self) -> Duration {
         let ceiling = self.next;
         self.next = (self.next * 2).min(self.max);
@@ -55,7 +55,7 @@ impl Backoff {
     }
 }
 
-/// The pauses between attempts that are repeated until a deadline.
+/// A backoff that is bounded by a deadline.
 #[derive(Debug)]
 pub(crate) struct Pauses {
     backoff: Backoff,
@@ -63,7 +63,7 @@ pub(crate) struct Pauses {
 }
 
 impl Pauses {
-    /// Pauses that end `limit` from now.
+    /// Creates a backoff whose deadline is `limit` from now.
     pub(crate) fn new(policy: &RetryPolicy, limit: Duration) -> Pauses {
         Pauses { backoff: Backoff::new(policy), until: Instant::now() + limit }
     }
@@ -73,7 +73,7 @@ impl Pauses {
         self.until.saturating_duration_since(Instant::now())
     }
 
-    /// Waits until the next attempt. Returns false at once if that would be after the deadline.
+    /// Sleeps until the next attempt. Returns false immediately if that would be after the deadline.
     pub(crate) async fn wait(&mut self) -> bool {
         let pause = self.backoff.wait();
         if pause >= self.time_left() {
@@ -84,12 +84,12 @@ impl Pauses {
     }
 }
 
-/// The remaining retry budget, shared by all calls of a client. Limits the load on a cluster that is down.
+/// Token bucket for retries, shared by all calls of a client. Prevents retry storms against a failing cluster.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    /// The time in which one retry is added back.
+    /// Time to refill one retry.
     cost: Duration,
-    /// The time in which an empty budget becomes full.
+    /// Time to refill an empty bucket.
     whole: Duration,
     /// When it will be full again.
     full_at: Mutex<Instant>,
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_within_jitter_up_to_the_ceiling() {
+    fn backoff_doubles_with_jitter_up_to_maximum() {
         let policy = RetryPolicy {
             backoff_min: Duration::from_millis(10),
             backoff_max: Duration::from_millis(40),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn budget_is_spent_and_comes_back_with_time() {
+    fn budget_is_exhausted_and_refills() {
         let policy = RetryPolicy { budget: 2, budget_per_second: 10, ..RetryPolicy::default() };
         let start = Instant::now();
         let budget = Budget::new(&policy, start);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_without_retries_or_without_new_ones_stays_empty() {
+    fn budget_with_zero_capacity_or_refill_stays_empty() {
         let start = Instant::now();
         let later = start + Duration::from_secs(3600);
         let none = RetryPolicy { budget: 0, budget_per_second: u32::MAX, ..RetryPolicy::default() };

@@ -1,8 +1,8 @@
 //! Stores the newest verified checkpoint of each log.
 //!
-//! With a state directory, a checkpoint is on disk and synced before the read that fetched it returns, and several
-//! processes may share the directory. Must never replace a checkpoint unless the new one was proved to extend exactly
-//! the one that is replaced; the caller does the proving.
+//! With a state directory, a checkpoint is synced to disk before the read that fetched it returns, and several
+//! processes may share the directory. Updates are compare-and-swap: a checkpoint is replaced only by one that the
+//! caller proved to extend exactly that checkpoint.
 
 use std::collections::{HashMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -20,9 +20,9 @@ use crate::state_files::{lock_directory, read_bounded, state_error, write_atomic
 
 /// Logs held in memory; above this, unused ones are dropped and read from disk again.
 const LOGS_MAX: usize = 16_384;
-/// Verified sizes of a log that are remembered besides the newest.
+/// Maximum earlier verified log states kept in addition to the newest.
 const HISTORY_MAX: usize = 64;
-/// Verified signed checkpoints that are remembered per log. Readers of one log mostly see the same one at a time.
+/// Maximum cached signed checkpoints per log. Concurrent readers of a log usually see the same one.
 const NOTES_MAX: usize = 4;
 
 fn same_log_state(left: &VerifiedCheckpoint, right: &VerifiedCheckpoint) -> bool {
@@ -38,7 +38,7 @@ pub(crate) enum StoreOutcome {
     Raced,
 }
 
-/// All logs.
+/// The stored checkpoints of all logs.
 #[derive(Debug)]
 pub(crate) struct CheckpointStore {
     directory: Option<PathBuf>,
@@ -55,11 +55,11 @@ pub(crate) struct LogMemory {
     /// Held while the newest checkpoint is replaced, so that `state` is never held across disk writes.
     replacing: Mutex<()>,
     state: Mutex<CheckpointHistory>,
-    /// Signed checkpoints of this log whose signatures were valid.
+    /// Signature verification cache for this log.
     pub(crate) notes: NoteMemory,
 }
 
-/// The latest signed checkpoints of a log whose signatures were valid, with their valid cosignatures.
+/// Caches the valid cosignatures of a log's most recent signed checkpoints.
 #[derive(Debug, Default)]
 pub(crate) struct NoteMemory {
     checked: Mutex<VecDeque<CheckedNote>>,
@@ -234,7 +234,7 @@ impl LogMemory {
         let known =
             known.and_then(|known| match log_name(&known.origin.domain, known.origin.vault) {
                 name if name == self.name => Ok(known),
-                name => Err(format!("it is about {name}")),
+                name => Err(format!("checkpoint belongs to a different log, {name}")),
             });
         known.map(Some).map_err(|what| ClientError::StateDamaged { path: path.clone(), what })
     }
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn survives_the_process_and_refuses_damage() {
+    fn checkpoint_survives_restart_and_corruption_is_detected() {
         let directory = tempfile::tempdir().unwrap();
         let open = || CheckpointStore::open(Some(directory.path())).unwrap().log("a", VAULT);
         let first = open();
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_was_overtaken_does_not_win() {
+    fn checkpoint_update_from_stale_base_is_rejected() {
         let log = CheckpointStore::open(None).unwrap().log("a", VAULT);
         log.remember(None, known(3)).unwrap();
         let base = known(3);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn another_process_is_noticed() {
+    fn checkpoint_update_by_other_process_is_detected() {
         let directory = tempfile::tempdir().unwrap();
         let open = || CheckpointStore::open(Some(directory.path())).unwrap().log("a", VAULT);
         let (first, second) = (open(), open());
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn evidence_holds_both_notes() {
+    fn fork_evidence_contains_both_notes() {
         let directory = tempfile::tempdir().unwrap();
         let store = CheckpointStore::open(Some(directory.path())).unwrap();
         let fork = Fork { known: known(3), offered: known(4), path_error: None };

@@ -1,6 +1,5 @@
-//! Requests whose answers come with proofs, and the one for keys, on which all others rest.
-//!
-//! Must never accept an answer without its proof.
+//! The trait for requests whose responses carry proofs, and its implementation for point reads, which the others depend
+//! on.
 
 use std::future::Future;
 
@@ -17,11 +16,11 @@ use crate::error::ClientError;
 use crate::transport::Transport;
 use crate::wire::{wire_consistency, wire_vault};
 
-/// A request whose answer is proved under a checkpoint of a vault's log.
+/// A request whose response is proved against a checkpoint of a vault's log.
 pub(crate) trait ProofQuestion: Send + Sync {
-    /// The encoded answer with its proof.
+    /// The encoded response with its proof.
     type Proof: Send + Sync;
-    /// The content of a valid answer.
+    /// The verified content of the response.
     type Answer: Send;
 
     /// Sends the request, given the known checkpoint of the log.
@@ -32,7 +31,7 @@ pub(crate) trait ProofQuestion: Send + Sync {
         known: Option<&VerifiedCheckpoint>,
     ) -> impl Future<Output = Result<Self::Proof, ClientError>> + Send;
 
-    /// Verifies an answer.
+    /// Verifies a response.
     fn check(
         &self,
         proof: &Self::Proof,
@@ -42,11 +41,11 @@ pub(crate) trait ProofQuestion: Send + Sync {
     ) -> Result<ProvedAnswer<Self::Answer>, VerifyError>;
 }
 
-/// A valid answer.
+/// A verified response.
 #[derive(Debug)]
 pub(crate) struct ProvedAnswer<A> {
     pub(crate) answer: A,
-    /// The checkpoint under which it holds; must be stored first.
+    /// The checkpoint that it was verified against. Must be stored before the response is returned.
     pub(crate) checkpoint: VerifiedCheckpoint,
 }
 
@@ -74,7 +73,7 @@ impl VerifiedOptions {
         VerifiedOptions { consistency, min_height: 0, at_height: Some(height) }
     }
 
-    /// Errors: no height satisfies both `at_height` and `min_height`.
+    /// Fails if `at_height` is below `min_height`.
     pub(crate) fn check(&self) -> Result<(), ClientError> {
         match self.at_height {
             Some(height) if height < self.min_height => {
@@ -84,7 +83,7 @@ impl VerifiedOptions {
         }
     }
 
-    /// Which block an answer must come from, given the known checkpoint: an answer may not be older than that.
+    /// The height that a response must have. A read of the latest state must not be older than the known checkpoint.
     pub(crate) fn read_at(&self, known: Option<&VerifiedCheckpoint>) -> ReadHeight {
         let known_height = known.map_or(0, |known| known.size.saturating_sub(1));
         match self.at_height {

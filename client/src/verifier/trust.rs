@@ -1,5 +1,6 @@
-//! Whose signatures count for this client: the trust bundle, from a file, from the state directory, or pinned on first
-//! use. Must never replace a pinned bundle with one that it does not vouch for.
+//! The client's root of trust: a trust bundle from a file, from the state directory, or pinned on first use.
+//!
+//! A pinned bundle is replaced only by one that a chain of signed links connects to it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::transport::Transport;
 pub const PINNED_BUNDLE_FILE: &str = "trust.bundle";
 /// Largest bundle file that is read, in bytes.
 pub const BUNDLE_BYTES_MAX: u64 = FILE_BYTES_MAX;
-/// Most answers with links that are followed at a time; each contains some dozens.
+/// Maximum responses fetched while following links. Each contains a few dozen links.
 const ANSWERS_MAX: usize = 64;
 
 /// The current bundle, if there is one.
@@ -30,7 +31,7 @@ pub(crate) struct TrustStore {
     first_use: Option<PathBuf>,
     /// The pinned file to update with newer bundles; `None` if an operator manages the file, or there is none.
     pinned: Option<PathBuf>,
-    /// Set once this client has checked that the cluster still shows the pinned bundle.
+    /// Set once the pinned bundle has been compared with the cluster's.
     compared: OnceCell<()>,
 }
 
@@ -65,7 +66,7 @@ impl TrustStore {
         self.bundle.lock().clone().filter(|bundle| bundle.sequence > sequence)
     }
 
-    /// Replaces an older bundle with one that it vouches for, and returns the newest.
+    /// Installs a newer, already verified bundle, and returns the newest one.
     fn advance(&self, bundle: TrustBundle) -> Result<Arc<TrustBundle>, ClientError> {
         let mut current = self.bundle.lock();
         if let Some(current) = current.as_ref().filter(|one| one.sequence >= bundle.sequence) {
@@ -77,9 +78,9 @@ impl TrustStore {
         Ok(current.insert(Arc::new(bundle)).clone())
     }
 
-    /// The trust bundle that verified reads are checked against. With trust on first use, the cluster is asked once: the
-    /// first bundle that it shows is pinned; afterwards only a bundle that the pinned one vouches for, link by link,
-    /// replaces it.
+    /// The trust bundle that verified reads are checked against. With trust on first use, the cluster is queried once
+    /// and its bundle is pinned. After that, it is replaced only by a bundle that a chain of signed links connects to
+    /// the pinned one.
     pub(crate) async fn current(
         &self,
         transport: &Transport,
@@ -127,7 +128,7 @@ impl TrustStore {
     }
 }
 
-/// The next bundles after one, as many as the cluster returns at a time; after 0, the first one itself.
+/// Fetches one page of the bundle links after `from_sequence`. For 0, the page starts with the first bundle itself.
 async fn bundles_after(
     transport: &Transport,
     from_sequence: u64,
@@ -136,8 +137,8 @@ async fn bundles_after(
     Ok(transport.call(method::GET_TRUST_BUNDLE, None, &request).await?.bundles)
 }
 
-/// A bundle and all later ones: each link proves that the bundle before it vouches for the next. `links` are those that
-/// the cluster has already returned.
+/// Builds the chain from `first` to the newest bundle, verifying each link under its predecessor. `links` are those
+/// already fetched.
 async fn bundle_chain(
     transport: &Transport,
     first: TrustBundle,
@@ -157,7 +158,7 @@ async fn bundle_chain(
     Ok(chain)
 }
 
-/// The next bundle, if the link proves that this one vouches for it.
+/// Verifies a link under `bundle` and returns the next bundle.
 fn followed(bundle: &TrustBundle, link: &[u8]) -> Result<TrustBundle, ClientError> {
     let link = VerifiedRead::decode(link).map_err(VerificationError::MalformedBundle)?;
     let next = follow_link(bundle, &link);

@@ -99,7 +99,7 @@ pub fn verifying(address: &str, state: &Path, trust: &TrustBundle) -> ClientConf
     ClientConfig { trust, state_dir, ..config(&[address]) }
 }
 
-/// Makes `node` show these bundles, or links to them, to clients that have the one with this sequence number.
+/// Makes `node` return these bundles or links to clients that request those after sequence number `after`.
 pub fn show_bundles(node: &Node, after: u64, bundles: Vec<Vec<u8>>) {
     node.bundles.answer(move |_, request| {
         let bundles = if request.from_sequence == after { bundles.clone() } else { Vec::new() };
@@ -270,7 +270,7 @@ impl Log {
         self.vault.prove_block(self.note(), height.unwrap_or(size - 1), known_size)
     }
 
-    /// The verified answer, as created by a replica that signs.
+    /// The verified read response of an honest replica.
     pub fn read(&mut self, keys: &[StateKey], known_size: Option<u64>) -> VerifiedRead {
         self.read_at(keys, None, known_size)
     }
@@ -397,7 +397,7 @@ impl Cluster {
         ]);
     }
 
-    /// Makes `node` answer honestly from this cluster.
+    /// Makes `node` serve honest responses from this cluster.
     pub fn serve(self: &Arc<Cluster>, node: &Node) {
         let cluster = self.clone();
         node.verified.answer(move |_, request| Ok(cluster.answer(request)));
@@ -493,7 +493,7 @@ impl Cluster {
         node.relationships.answer(|_, _| Ok(v1::ListRelationshipsResponse::default()));
     }
 
-    /// At most two of the requested blocks, so that there is always more than one answer.
+    /// At most two of the requested blocks, so that a range always takes several responses.
     pub fn range(&self, request: &v1::GetBlockRangeRequest) -> v1::GetBlockRangeResponse {
         let blocks = self.log(request.namespace_id, request.vault_id).wire_blocks();
         let current_tip = blocks.len() as u64 - 1;

@@ -1,4 +1,4 @@
-//! A node that answers over real gRPC on loopback as a test specifies, and helpers for requests and answers.
+//! A scriptable mock node that serves real gRPC on loopback, and helpers for requests and responses.
 
 #![allow(dead_code, reason = "each test file uses a part")]
 #![allow(unreachable_pub, reason = "shared by test files as a module")]
@@ -28,13 +28,13 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 pub const VAULT: VaultRef =
     VaultRef { namespace: ledger_types::NamespaceId(7), vault: ledger_types::VaultId(9) };
 
-/// Most answers of a stream that are queued for their client.
+/// Maximum queued responses per stream.
 const QUEUED_MAX: usize = 1_024;
 
-/// The answer to the `n`-th request of a kind, from 0.
+/// Produces the response to the `n`-th request of a method, counting from 0.
 pub type Answer<Q, R> = Box<dyn Fn(usize, &Q) -> Result<R, Status> + Send + Sync>;
 
-/// One kind of call: its requests so far, and its answers.
+/// One mocked method: its recorded requests and its response script.
 pub struct Calls<Q, R> {
     pub seen: Mutex<Vec<Q>>,
     pub answer: Mutex<Option<Answer<Q, R>>>,
@@ -69,7 +69,7 @@ impl<Q: Clone, R> Calls<Q, R> {
         }
         match &*self.answer.lock() {
             Some(answer) => answer(number, &request),
-            None => Err(Status::unimplemented("the test gave no answer")),
+            None => Err(Status::unimplemented("the test did not script a response")),
         }
     }
 }
@@ -82,7 +82,7 @@ pub struct Announcements {
 
 #[derive(Default)]
 pub struct Node {
-    /// If set, every answer reports this leader: address and shard.
+    /// If set, every response reports this leader address and shard.
     pub reported_leader: Mutex<Option<(String, u64)>>,
     /// Addresses in the status response.
     pub nodes_reported: Mutex<Vec<String>>,
@@ -101,18 +101,18 @@ pub struct Node {
     pub receipts: Calls<v1::GetReceiptRequest, v1::GetReceiptResponse>,
     pub growths: Calls<v1::GetConsistencyProofRequest, v1::GetConsistencyProofResponse>,
     pub lists: Calls<v1::VerifiedListRequest, v1::VerifiedListResponse>,
-    /// Writes that arrived on streams. `None` sends no answer; an error ends the stream.
+    /// Writes that arrived on streams. `None` sends no response; an error ends the stream.
     pub streamed: Arc<Calls<v1::WriteStreamRequest, Option<v1::WriteStreamResponse>>>,
     /// Messages of imports, answered in the same manner.
     pub imports: Arc<Calls<v1::ImportBulkRequest, Option<v1::ImportBulkResponse>>>,
     pub exports: Calls<v1::ExportBulkRequest, Vec<Result<v1::ExportBulkResponse, Status>>>,
     /// Streams of writes opened so far.
     pub streams_opened: AtomicUsize,
-    /// If set, streams of writes are refused with this status.
+    /// If set, write streams are rejected with this status.
     pub stream_refusal: Mutex<Option<Status>>,
 }
 
-/// Answers the messages of a stream as the test specifies, until an answer is an error.
+/// Responds to the messages of a stream as scripted, until a response is an error.
 fn answer_each<Q, R>(
     calls: Arc<Calls<Q, Option<R>>>,
     mut inbound: Streaming<Q>,
@@ -139,13 +139,13 @@ where
     Box::pin(ReceiverStream::new(receiver))
 }
 
-/// The answer of a stream to a write.
+/// Wraps a write response in a stream message.
 pub fn streamed(answer: v1::WriteResponse) -> Option<v1::WriteStreamResponse> {
     let result = Some(v1::write_stream_response::Result::Answer(answer));
     Some(v1::WriteStreamResponse { result, ..v1::WriteStreamResponse::default() })
 }
 
-/// A refusal of one write of a stream, which stays open.
+/// An error for one write of a stream, which stays open.
 pub fn streamed_refusal(
     code: Code,
     reason: &str,
@@ -226,13 +226,13 @@ pub fn written(height: u64) -> v1::WriteResponse {
     v1::WriteResponse { result: Some(v1::write_response::Result::Success(success)) }
 }
 
-/// The cluster's answer to a write that had no effect.
+/// The response to a rejected write.
 pub fn rejected(code: v1::WriteErrorCode) -> v1::WriteResponse {
     let error = v1::WriteError { code: code.into(), ..v1::WriteError::default() };
     v1::WriteResponse { result: Some(v1::write_response::Result::Error(error)) }
 }
 
-/// A refusal in the format of real nodes.
+/// An error status in the format of real nodes.
 pub fn refusal(
     code: Code,
     reason: &str,
@@ -248,8 +248,8 @@ pub fn refusal(
     Status::with_error_details(code, reason.to_lowercase(), details)
 }
 
-/// Calls with the fields of the node in which tests prepare their answers; those without one are refused. Written out as
-/// `async_trait` expands them, because it does not process macros.
+/// Defines RPC handlers that use the named script field of the node; those without one return an error. Written as
+/// `async_trait` would expand them, because it does not process macros.
 macro_rules! calls {
     ($($name:ident: $request:ident => $answer:ident $(from $answers:ident)?,)*) => {
         $(fn $name<'life0, 'async_trait>(

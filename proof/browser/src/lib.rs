@@ -1,10 +1,9 @@
-//! The verifier for browsers: a WebAssembly module that checks saved proofs with a trust bundle.
+//! The browser verifier: a WebAssembly module that checks saved proofs against a trust bundle.
 //!
-//! Owns the functions that a page calls, and the memory through which bytes pass. Must never import anything: what it
-//! reports depends on its inputs alone.
+//! The module has no imports, so its report depends only on its inputs.
 //!
-//! A page asks for room with `trust_room` and `proof_room`, writes the bytes there, calls `check`, and reads as many
-//! bytes at `report` as that returned. Each call makes all earlier addresses invalid.
+//! A page allocates input buffers with `trust_room` and `proof_room`, writes the bytes there, and calls `check`. It
+//! then reads the returned number of bytes at `report`. Each call invalidates all earlier addresses.
 
 mod report;
 
@@ -19,14 +18,14 @@ static TRUST: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 static PROOF: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 static REPORT: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 
-/// The address of `length` bytes for a trust bundle; null if that is too much.
+/// Allocates `length` bytes for a trust bundle and returns their address; null if `length` exceeds the limit.
 #[expect(unsafe_code, reason = "exports the function; its body is safe")]
 #[unsafe(no_mangle)]
 pub extern "C" fn trust_room(length: usize) -> *mut u8 {
     room(&TRUST, length)
 }
 
-/// The address of `length` bytes for a saved proof; null if that is too much.
+/// Allocates `length` bytes for a saved proof and returns their address; null if `length` exceeds the limit.
 #[expect(unsafe_code, reason = "exports the function; its body is safe")]
 #[unsafe(no_mangle)]
 pub extern "C" fn proof_room(length: usize) -> *mut u8 {
@@ -49,15 +48,15 @@ pub extern "C" fn check(now: u64) -> usize {
     length
 }
 
-/// The address of the report: names and values in turn, each a length in 4 bytes, the lowest first, and UTF-8.
+/// The address of the report: alternating names and values, each a little-endian `u32` length followed by UTF-8.
 #[expect(unsafe_code, reason = "exports the function; its body is safe")]
 #[unsafe(no_mangle)]
 pub extern "C" fn report() -> *const u8 {
     REPORT.lock().expect(ONE_THREAD).as_ptr()
 }
 
-/// A module has one thread, and a panic ends it.
-const ONE_THREAD: &str = "nobody else holds the lock, and none is left behind";
+/// The module is single-threaded and aborts on panic.
+const ONE_THREAD: &str = "the lock is never contended or poisoned";
 
 fn room(input: &Mutex<Vec<u8>>, length: usize) -> *mut u8 {
     if length > INPUT_BYTES_MAX {

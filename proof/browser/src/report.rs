@@ -1,6 +1,6 @@
-//! What a page can show about a proof: names and values, as text.
+//! Builds the report that the web page displays for a proof, as pairs of field name and text.
 //!
-//! Owns these names. Must never report anything of a proof that was not verified.
+//! The content of a proof is reported only after it has been verified.
 
 use ledger_proof::display::{self, rfc3339};
 use ledger_proof::{
@@ -11,9 +11,9 @@ use ledger_types::printable;
 /// A name and its value. Some names repeat.
 type Field = (&'static str, String);
 
-/// Most keys, items or operations that are reported; their number is reported in any case.
+/// Maximum keys, items or operations listed in a report. The total count is always reported.
 const FIELDS_MAX: usize = 100;
-/// Longest value that is reported whole, in bytes.
+/// Maximum value length that is reported without truncation, in bytes.
 const VALUE_BYTES_SHOWN: usize = 256;
 
 /// Checks a saved proof with a trust bundle at a Unix time, or at any time if that is 0. Reports the bundle first, then
@@ -94,12 +94,12 @@ fn report_block(block: &VerifiedBlock, fields: &mut Vec<Field>) {
     ]);
 }
 
-/// The value as text if it is one, else in hexadecimal digits; the beginning of a long one.
+/// Formats a value as text if it is valid UTF-8, otherwise as hexadecimal. Long values are truncated.
 fn value_text(value: &[u8]) -> String {
     let shown = &value[..value.len().min(VALUE_BYTES_SHOWN)];
     let text = match std::str::from_utf8(shown) {
         Ok(text) => text.to_owned(),
-        // Only the last character was cut.
+        // Truncation split the last character.
         Err(error) if error.error_len().is_none() && shown.len() < value.len() => {
             String::from_utf8_lossy(&shown[..error.valid_up_to()]).into_owned()
         }
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bundle_is_reported_with_the_hash_of_its_file() {
+    fn report_includes_bundle_fingerprint() {
         let trust = bundle();
         let fields = report_on(&trust, &[], 9);
         let value =
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_malformed_is_refused_with_the_reason() {
+    fn report_explains_malformed_input() {
         let refusal = |trust: &[u8], proof: &[u8]| match report_on(trust, proof, 0).pop() {
             Some(("refused", why)) => why,
             other => panic!("{other:?}"),
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_readable_and_bounded() {
+    fn value_text_is_escaped_and_truncated() {
         assert_eq!(value_text("blå".as_bytes()), "blå");
         assert_eq!(value_text(&[0xff, 1]), "ff01");
         let long = value_text("å".repeat(200).as_bytes());

@@ -1,6 +1,6 @@
 //! Values that are encoded as the sequence of their fields.
 //!
-//! Owns the encoding of each type of field. These bytes are stored and signed: must never change one.
+//! These encodings are stored and signed, so they must never change.
 
 use ledger_types::access::{AccessScope, Role};
 use ledger_types::limits::NAME_BYTES_MAX;
@@ -15,11 +15,11 @@ pub trait Field: Sized {
     /// Writes the field.
     fn write_field(&self, writer: &mut Writer<'_>);
 
-    /// Reads the field with this name, which only errors contain.
+    /// Reads the field. `name` is used only in errors.
     fn read_field(reader: &mut Reader<'_>, name: &'static str) -> Result<Self, DecodeError>;
 }
 
-/// Defines `write` and `read` of a value with exactly these fields, in the order of its bytes.
+/// Defines `write` and `read` for a struct with exactly these fields, in encoding order.
 #[macro_export]
 macro_rules! fields {
     ($($field:ident),+) => {
@@ -93,7 +93,7 @@ impl Field for StoreId {
     }
 }
 
-/// A name. Whether its characters are allowed is for the value to check.
+/// A name. The containing value validates its characters.
 impl Field for String {
     fn write_field(&self, writer: &mut Writer<'_>) {
         writer.bytes_u16(self.as_bytes());

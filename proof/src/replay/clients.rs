@@ -1,7 +1,7 @@
 //! Tracks the sequence numbers of a vault's clients, as far as the chain alone shows them.
 //!
 //! The chain does not show whether an idempotency key was reused within its retention time, because that time is a
-//! setting; it does show whether sequence numbers increase by one. Must never drop a client.
+//! setting. It does show whether sequence numbers increase by one, so clients are never evicted here.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ struct Client {
 }
 
 impl Clients {
-    /// Processes a transaction, and returns what is wrong with its sequence number.
+    /// Processes a transaction and returns any sequence number violations.
     pub(super) fn take(&mut self, transaction: &Transaction) -> Vec<FindingKind> {
         let (asked, is_keyed) = match transaction.dedup {
             Dedup::None => return Vec::new(),

@@ -1,6 +1,5 @@
-//! The findings of a replay: where, of which kind, expected and found values.
-//!
-//! Owns the names of findings in reports. Must never check: the replay does that.
+//! Findings of a replay: the position, the kind of violation, the expected and actual values, and the stable names used
+//! in reports.
 
 use ledger_types::{Digest, Outcome, VaultRef};
 use thiserror::Error;
@@ -10,43 +9,43 @@ use crate::encoding::DecodeError;
 /// A violation of the chain's format, with its position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// The block.
+    /// Height of the block.
     pub height: u64,
     /// Index of the transaction in its block, from 0, if the finding concerns one.
     pub transaction: Option<u32>,
     /// Index of the operation in its transaction, from 0, if the finding concerns one.
     pub operation: Option<u32>,
-    /// What is wrong.
+    /// The kind of violation.
     pub kind: FindingKind,
 }
 
 /// What is wrong with a block, a transaction or an operation.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum FindingKind {
     /// The header cannot be decoded: length, magic, flags or reserved bytes are wrong.
     #[error("the header is malformed: {0}")]
     HeaderMalformed(DecodeError),
-    #[error("the header is of vault {found}, not {expected}")]
+    #[error("block header belongs to vault {found}, expected {expected}")]
     OtherVault { expected: VaultRef, found: VaultRef },
-    #[error("the header says height {found}, its place is {expected}")]
+    #[error("block header has height {found}, expected {expected}")]
     Height { expected: u64, found: u64 },
-    #[error("the block before is {expected}, the header names {found}")]
+    #[error("previous block hash mismatch: the header has {found}, expected {expected}")]
     PreviousHash { expected: Digest, found: Digest },
-    #[error("block time {found} is before that of the block before, {before}")]
+    #[error("block time {found} is earlier than the previous block time {before}")]
     TimeWentBack {
         /// Time of the previous block, Unix nanoseconds.
         before: u64,
         found: u64,
     },
-    #[error("block time is {found}, by the transactions and the block before it is {expected}")]
+    #[error("block time is {found}, expected {expected} from the transactions and the previous block")]
     BlockTime {
         /// The later of the transactions' time and the previous block's time, Unix nanoseconds.
         expected: u64,
         found: u64,
     },
     /// The log entry does not come after the previous block's entry in the same shard.
-    #[error("made by term {} index {} after term {} index {}", .found.0, .found.1, .before.0, .before.1)]
+    #[error("Raft position (term {}, index {}) is not after the previous block's (term {}, index {})", .found.0, .found.1, .before.0, .before.1)]
     EntryPosition {
         /// Term and index of the previous block.
         before: (u64, u64),
@@ -54,58 +53,58 @@ pub enum FindingKind {
         found: (u64, u64),
     },
     /// The genesis of `_system` names another log entry than the bootstrap entry.
-    #[error("the directory's genesis names shard {}, term {}, index {}", .found.0, .found.1, .found.2)]
+    #[error("genesis block of _system has an unexpected Raft position: shard {}, term {}, index {}", .found.0, .found.1, .found.2)]
     DirectoryGenesis {
         /// Shard, term and index in the header.
         found: (u64, u64, u64),
     },
     /// Genesis has transactions, or another block has none.
-    #[error("a block with {found} transactions does not belong there")]
+    #[error("block has {found} transactions, but genesis must have none and other blocks at least one")]
     TransactionsMisplaced { found: usize },
-    #[error("{expected} transactions are there, the header says {found}")]
+    #[error("transaction count mismatch: the block has {expected}, the header has {found}")]
     TransactionCount { expected: usize, found: u32 },
-    #[error("the transactions have root {expected}, the header says {found}")]
+    #[error("transaction root mismatch: computed {expected}, the header has {found}")]
     TransactionRoot { expected: Digest, found: Digest },
     #[error("the transaction is malformed: {0}")]
     TransactionMalformed(DecodeError),
-    #[error("the transaction has no operation")]
+    #[error("the transaction has no operations")]
     NoOperations,
     /// The transactions of a block, which come from one log entry, have different times.
-    #[error("the transaction's time is {found}, that of the first in its block {expected}")]
+    #[error("transaction time {found} differs from the time of the block's first transaction, {expected}")]
     TransactionTime {
         /// Time of the first, Unix nanoseconds.
         expected: u64,
         found: u64,
     },
-    #[error("the transaction, of client {client}, is none of the directory's own")]
+    #[error("transaction from client {client} is not a valid _system transaction")]
     NotOfDirectory { client: String },
-    #[error("client {client} goes on with number {expected}, the transaction has {found}")]
+    #[error("client {client} has sequence number {found}, expected {expected}")]
     Sequence { client: String, expected: u64, found: u64 },
-    #[error("client {client} asked for number {asked}, the transaction has {found}")]
+    #[error("client {client} requested sequence number {asked}, but was assigned {found}")]
     SequenceAsked { client: String, asked: u64, found: u64 },
-    #[error("client {client} changed between idempotency keys and numbers of its own")]
+    #[error("client {client} mixed idempotency keys and sequence numbers")]
     ContractMixed { client: String },
-    #[error("the parts of the relationship are too long together")]
+    #[error("the relationship exceeds the state key size limit")]
     RelationshipTooLong,
-    #[error("the condition {condition} does not hold, {found}")]
+    #[error("committed condition ({condition}) does not hold: {found}")]
     ConditionFailed {
-        /// What had to be; a value is replaced by its hash.
+        /// The required state; a value is replaced by its hash.
         condition: String,
         found: String,
     },
-    #[error("the operation ends as {expected:?}, the block says {found:?}")]
+    #[error("operation outcome mismatch: computed {expected:?}, the block has {found:?}")]
     Outcome { expected: Outcome, found: Outcome },
-    #[error("the recovery flag and a recovery as the only operation do not come together")]
+    #[error("the recovery flag must be set if and only if a recovery is the block's only operation")]
     RecoveryForm,
     /// A recovery that does not name the block before it, or does not begin a later log epoch.
     #[error("a recovery to log epoch {log_epoch} by {who:?} ({why:?}) does not continue the chain")]
     Recovery { who: String, why: String, log_epoch: u64 },
     /// The state root in the header is wrong. Reported once, until the roots match again.
-    #[error("the state has root {expected}, the header says {found}")]
+    #[error("state root mismatch: computed {expected}, the header has {found}")]
     StateRoot { expected: Digest, found: Digest },
-    #[error("the state has {expected} keys, the header says {found}")]
+    #[error("state key count mismatch: computed {expected}, the header has {found}")]
     StateKeys { expected: u64, found: u64 },
-    #[error("the first {size} blocks have root {expected}, the checkpoint says {found}")]
+    #[error("log root mismatch at size {size}: computed {expected}, the checkpoint has {found}")]
     LogRoot { size: u64, expected: Digest, found: Digest },
 }
 

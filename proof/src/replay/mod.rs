@@ -1,10 +1,11 @@
-//! An auditor's replay of a chain: everything that blocks commit to, recomputed from the transactions alone.
+//! Chain replay for audits: recomputes everything that blocks commit to from the transactions alone.
 //!
-//! Owns a second implementation of the format, independent of the replicas' state machine. Takes headers and
-//! transactions as the bytes that are hashed, block by block from genesis on, and reports every difference as a
-//! [`Finding`]; it never stops at one. Block bodies are not kept: memory is needed for the present keys (about 200
-//! bytes plus the key's length each, up to twice that while arrays grow) and for the clients that use sequence numbers.
-//! Must never do I/O, and never trust a header for anything that can be computed.
+//! This is a second implementation of the format, independent of the replicas' state machine. It takes canonical
+//! headers and transactions, block by block from genesis, reports every mismatch as a [`Finding`], and continues. It
+//! does no I/O and never trusts a header for a value that it can compute.
+//!
+//! Block bodies are not kept. Memory is needed for the live keys (about 200 bytes plus the key length each, up to twice
+//! that while arrays grow) and for the clients that use sequence numbers.
 
 mod clients;
 mod finding;
@@ -82,8 +83,8 @@ impl Replay {
         }
     }
 
-    /// Processes the next block, given the bytes of its header and of its transactions in order, and returns what is
-    /// wrong with it; nothing for a valid chain.
+    /// Processes the next block, given its encoded header and transactions, and returns its findings. A valid block has
+    /// none.
     pub fn block<T: AsRef<[u8]>>(&mut self, header: &[u8], transactions: &[T]) -> Vec<Finding> {
         let height = self.log.size();
         let mut findings = Findings { height, transaction: None, operation: None, all: Vec::new() };
@@ -169,8 +170,8 @@ impl Replay {
         self.operations
     }
 
-    /// The recoveries in the processed blocks, with their heights. Each begins a new log epoch: blocks that once followed
-    /// the one that it names are not in this chain.
+    /// The recoveries in the processed blocks, with their heights. Each starts a new log epoch; any blocks that
+    /// previously followed its base block are not in this chain.
     pub fn recoveries(&self) -> &[(u64, Recovery)] {
         &self.recoveries
     }
@@ -198,7 +199,7 @@ impl Replay {
             let (before, found) = (before.timestamp_ns, header.timestamp_ns);
             findings.push(FindingKind::TimeWentBack { before, found });
         }
-        // A recovery may come from another cluster's log, or from one that began anew.
+        // A recovery may come from another cluster's Raft log, or from one that was reset.
         if header.is_recovery() {
             return;
         }
@@ -295,7 +296,7 @@ impl Replay {
         transaction: &Transaction,
         findings: &mut Findings,
     ) {
-        let place = findings.transaction.expect("a transaction has its place");
+        let place = findings.transaction.expect("the transaction index is set by the caller");
         let moment = Moment { height: findings.height, transaction: place, now_s: block.now_s };
         self.transactions += 1;
         self.operations += transaction.operations.len() as u64;

@@ -1,7 +1,7 @@
 //! Applies operations to the state as the format specifies: conditions, outcomes, records.
 //!
-//! Owns reads of a block's own changes and the rollback of a transaction that cannot have been committed. Must never
-//! read the outcomes recorded in a block.
+//! Operations see the earlier changes of their own block, and a transaction that cannot have committed is rolled back.
+//! The outcomes recorded in a block are never used as input.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub(super) struct State {
     undo: Vec<(StateKey, Option<Option<Record>>)>,
 }
 
-/// A key as an operation leaves it.
+/// The new state of a key after an operation.
 struct NewValue {
     created_height: u64,
     expires_at: u64,
@@ -47,7 +47,7 @@ impl State {
         self.put(key, Some(NewValue { created_height, expires_at: 0, value_hash }), moment);
     }
 
-    /// Executes an operation. Errors: its condition does not hold, so it cannot be in a block.
+    /// Executes an operation. Fails if its condition does not hold, in which case it should not be in a block.
     pub(super) fn run(
         &mut self,
         operation: &Operation,

@@ -1,7 +1,7 @@
 //! The state of a replay: every present key with its record, in the trie that defines the state root.
 //!
 //! Kept entirely in memory: a key takes about 200 bytes plus its own length, and up to twice that while the arrays
-//! grow. Must share no code with the replicas' state tree except the bits of keys and the hashes.
+//! grow. To stay an independent check, it shares only key bits and hash functions with the replicas' state tree.
 
 use ledger_types::Digest;
 
@@ -200,14 +200,14 @@ impl Trie {
     }
 }
 
-/// Adds an item at a free place, or at the end, and returns its index.
+/// Stores an item in a free slot, or appends it, and returns its index.
 fn put<T>(items: &mut Vec<T>, free: &mut Vec<u32>, item: T) -> u32 {
     if let Some(index) = free.pop() {
         items[index as usize] = item;
         return index;
     }
     items.push(item);
-    u32::try_from(items.len() - 1).expect("memory ends before that")
+    u32::try_from(items.len() - 1).expect("memory is exhausted before the index overflows")
 }
 
 #[cfg(test)]
@@ -246,7 +246,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_root_is_that_of_the_definition(
+        fn trie_root_matches_reference(
             steps in prop::collection::vec(
                 (prop::collection::vec(0..3u8, 1..6), any::<bool>(), 0..9u64, any::<bool>()),
                 1..80,
@@ -278,7 +278,7 @@ mod tests {
 
     /// Each key extends the previous one, so every branch is below another.
     #[test]
-    fn the_longest_path_needs_no_stack() {
+    fn trie_handles_maximum_depth_without_recursion() {
         let mut trie = Trie::default();
         for len in 1..=2048 {
             trie.insert(&vec![b'x'; len], record(len as u64));

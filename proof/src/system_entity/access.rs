@@ -1,6 +1,4 @@
-//! Who may do what, and whether that counts.
-//!
-//! Owns the keys and bytes of grants and of the record that the cluster is closed.
+//! Keys and value encodings of role grants and of the marker that enables authorization.
 
 use ledger_types::access::{AccessScope, IDENTITY_BYTES_MAX, Role};
 
@@ -8,7 +6,7 @@ use super::SystemEntity;
 use crate::encoding::{DecodeError, Field as _, Reader, Writer};
 use crate::hash;
 
-/// Key of the record that only grants count. Without it, everybody may do everything.
+/// Key of the marker that enables authorization. Without it, every caller has full access.
 pub const CLOSED_KEY: &str = "access/closed";
 /// Prefix of the keys of all grants.
 pub const GRANT_PREFIX: &str = "grant/";
@@ -28,20 +26,20 @@ pub fn grant_key(identity: &str, scope: AccessScope) -> String {
 /// A role that an identity has in a scope.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GrantEntity {
-    /// Who has it.
+    /// The identity that holds the role.
     pub identity: String,
-    /// What it is for.
+    /// The scope in which the role applies.
     pub scope: AccessScope,
     /// The role.
     pub role: Role,
-    /// When it ends, Unix seconds; 0 if it does not.
+    /// Expiry time in Unix seconds; 0 means never.
     pub expires_at_s: u64,
-    /// Who granted it.
+    /// The identity that granted the role.
     pub granted_by: String,
 }
 
 impl GrantEntity {
-    /// True unless it has ended.
+    /// True unless the grant has expired.
     pub fn is_valid(&self, now_s: u64) -> bool {
         self.expires_at_s == 0 || now_s < self.expires_at_s
     }
@@ -69,10 +67,10 @@ impl SystemEntity for GrantEntity {
     }
 }
 
-/// The record that only grants count.
+/// The marker that authorization is enabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClosedEntity {
-    /// Since when, Unix nanoseconds.
+    /// When authorization was enabled, in Unix nanoseconds.
     pub closed_at_ns: u64,
 }
 
@@ -89,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_fixed() {
+    fn grant_encoding_is_stable() {
         let grant = GrantEntity {
             identity: "cert:a".to_owned(),
             scope: AccessScope::Vault(VaultRef::new(3, 7)),
@@ -124,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn each_identity_has_keys_of_its_own() {
+    fn grant_keys_are_distinct_per_identity() {
         let key = grant_key("cert:a", AccessScope::Namespace(NamespaceId(3)));
         assert!(key.starts_with(&grant_prefix("cert:a")) && key.ends_with("/3"));
         assert_eq!(key.len(), GRANT_PREFIX.len() + 64 + 2);
@@ -132,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_ends_at_its_time() {
+    fn grant_expires_at_its_expiry_time() {
         let grant = |expires_at_s| GrantEntity {
             identity: String::new(),
             scope: AccessScope::Cluster,

@@ -1,4 +1,4 @@
-//! Keys of `_system`, and what shards say about their members. The values are in the golden vectors.
+//! Tests of `_system` keys and shard membership. Value encodings are covered by the golden vectors.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn added(number: u64) -> ShardReplica {
 }
 
 #[test]
-fn voter_sets_are_both_while_members_change() {
+fn voter_sets_include_both_during_membership_change() {
     let settled = vec![replica(1, false, true), replica(2, false, true)];
     let settled = ShardEntity { id: ShardId(1), epoch: 1, replicas: settled };
     assert_eq!(settled.voter_sets(), [[NodeId(1), NodeId(2)]]);
@@ -24,7 +24,7 @@ fn voter_sets_are_both_while_members_change() {
 }
 
 #[test]
-fn the_sets_of_a_replica_are_three_bits() {
+fn replica_sets_are_encoded_as_three_bits() {
     let shard = |replica| ShardEntity { id: ShardId(1), epoch: 2, replicas: vec![replica] };
     let last = |replica| shard(replica).encode().pop();
     assert_eq!(last(replica(1, true, false)), Some(1));
@@ -39,7 +39,7 @@ fn the_sets_of_a_replica_are_three_bits() {
 }
 
 #[test]
-fn a_replica_on_its_way_is_in_the_new_set_before_it_votes() {
+fn incoming_learner_is_in_new_voter_set() {
     let replicas =
         vec![replica(1, true, true), replica(2, true, true), replica(3, true, false), added(4)];
     let shard = ShardEntity { id: ShardId(1), epoch: 2, replicas };
@@ -51,7 +51,7 @@ fn a_replica_on_its_way_is_in_the_new_set_before_it_votes() {
 }
 
 #[test]
-fn keys_are_the_documented_text() {
+fn keys_match_specification() {
     assert_eq!(node_key(NodeId(7)), "node/7");
     assert_eq!(shard_key(ShardId(0)), "shard/0");
     assert_eq!(vault_key(VaultRef::new(1, 2)), "vault/1/2");
@@ -64,7 +64,7 @@ fn keys_are_the_documented_text() {
 }
 
 #[test]
-fn the_bytes_of_a_recovery_are_fixed() {
+fn recovery_encoding_is_stable() {
     let (shard, replica_id) = (ShardId(2), ReplicaId(1003));
     let entity = RecoveryEntity { shard, replica_id, epoch: 4, log_epoch: 5 };
     let bytes = entity.encode();

@@ -1,7 +1,7 @@
 //! Assembles a trie from neighboring subtrees in key order.
 //!
-//! Owns the one rule of the tree's shape: of the bits that separate neighbors, the smallest is on top. Used for loading
-//! pages and buckets, where subtrees are nodes, and for verifying lists, where they are hashes.
+//! The shape of the trie follows from one rule: of the bits that separate neighbors, the smallest is on top. Used for
+//! loading pages and buckets, where subtrees are nodes, and for verifying lists, where they are hashes.
 
 /// Assembles a trie from subtrees in key order and the bits that separate neighbors: the branch with the smallest bit
 /// is on top. Iterative, because the trie may be as deep as its keys are long.
@@ -33,7 +33,7 @@ impl<T> Assembly<T> {
                 if top == bit {
                     return Err(EqualSeparators(bit));
                 }
-                let (bit, first) = self.waiting.pop().expect("it was just looked at");
+                let (bit, first) = self.waiting.pop().expect("peeked above");
                 left = join(bit, first, left);
             }
             self.waiting.push((bit, left));
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_separator_is_on_top() {
+    fn assembly_puts_smallest_separator_on_top() {
         assert_eq!(assemble(&[]).unwrap(), "0");
         assert_eq!(assemble(&[3, 1, 2]).unwrap(), "((0 3 1) 1 (2 2 3))");
         assert_eq!(assemble(&[1, 2, 3]).unwrap(), "(0 1 (1 2 (2 3 3)))");
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_separators_that_meet_are_refused() {
+    fn assembly_rejects_ambiguous_equal_separators() {
         assert_eq!(assemble(&[4, 4]), Err(EqualSeparators(4)));
         assert_eq!(assemble(&[4, 7, 4]), Err(EqualSeparators(4)));
         assert_eq!(assemble(&[1, 4, 9, 7, 4]), Err(EqualSeparators(4)));

@@ -1,4 +1,4 @@
-//! Frees memory: the least recently used parts of the tree become stubs again.
+//! LRU eviction: replaces the least recently used subtrees with stubs.
 
 use std::collections::BTreeMap;
 
@@ -125,7 +125,7 @@ impl StateTree {
                     let (branch, _) = self.branches.remove(index);
                     assert!(
                         !(is_stored && branch.unflushed),
-                        "changes below a page change the page"
+                        "a flushed page has no unflushed branches"
                     );
                     if branch.page != NO_PAGE {
                         self.pages.remove(branch.page);

@@ -204,9 +204,8 @@ impl StateTree {
         }
     }
 
-    /// Replaces each bucket by a node below it that stores a key. All walks advance in lockstep, one step at a time, so
-    /// that the CPU waits for the memory of many branches at once. One after the other, these walks took most of the
-    /// time of a flush of a large tree.
+    /// Replaces each bucket with a node below it that stores a key. All traversals advance in lockstep so that their
+    /// cache misses overlap. Done sequentially, they took most of the flush time of a large tree.
     fn go_down_to_keys(&self, listed: &mut [ListedSubtree]) {
         let mut is_moving = true;
         while is_moving {

@@ -1,4 +1,4 @@
-//! Proofs that a key has a certain record, or none, under a state root.
+//! Membership and non-membership proofs for a key under a state root.
 //!
 //! The verifier gets the key from its caller and selects the side at each branch by that key's own bit, so even a
 //! malicious root contains at most one record per key.
@@ -38,21 +38,21 @@ pub enum Presence {
 
 /// Why a key proof is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum ProofError {
-    #[error("the key has {len} bytes; state keys have 1 to 2048")]
+    #[error("key has {len} bytes, but state keys must have 1 to 2048")]
     KeyLength { len: usize },
-    #[error("the leaf's key has {len} bytes; state keys have 1 to 2048")]
+    #[error("leaf key has {len} bytes, but state keys must have 1 to 2048")]
     LeafKeyLength { len: usize },
     #[error("bit {bit} is out of range")]
     BitOutOfRange { bit: u16 },
-    #[error("bit {bit} does not come after the one before it")]
+    #[error("path bits are not strictly increasing at bit {bit}")]
     BitsNotIncreasing { bit: u16 },
-    #[error("the leaf's key takes another side at bit {bit}")]
+    #[error("leaf key diverges from the requested key at bit {bit}")]
     LeafElsewhere { bit: u16 },
-    #[error("the leaf's record is malformed: {0}")]
+    #[error("malformed leaf record: {0}")]
     Record(DecodeError),
-    #[error("the path leads to another state root")]
+    #[error("computed root does not match the state root")]
     WrongRoot,
 }
 
@@ -143,8 +143,8 @@ pub(super) fn read_path(
 }
 
 impl StateTree {
-    /// Proves what the tree contains for `key`. The rows must be those of the tree's state. An empty tree proves
-    /// nothing and is a fault: every vault has its descriptor.
+    /// Proves the presence or absence of `key`. The rows must be those of the tree's state. An empty tree is reported
+    /// as corruption, because every vault has a descriptor.
     pub fn prove(&mut self, key: &[u8], store: &dyn TreeStore) -> Result<KeyProof, ReadFault> {
         self.rehash();
         self.next_generation();
@@ -155,7 +155,7 @@ impl StateTree {
         let record = record.ok_or(ReadFault::corrupt("a leaf of the state tree has no row"))?;
         let (_, leaf_hash, _) = self.slot();
         if hash::state_leaf(&leaf_key, &hash::plain(&record)) != leaf_hash {
-            return Err(ReadFault::corrupt("a state row contradicts its leaf"));
+            return Err(ReadFault::corrupt("a state row does not match its leaf hash"));
         }
         Ok(KeyProof { path: self.steps(None), leaf_key, record })
     }

@@ -1,7 +1,7 @@
 //! Verifies a list from its first page to its last.
 //!
-//! Owns what links the pages: one root, one prefix, one time, and the last leaf of the previous page. Must never return
-//! anything from an invalid proof, nor drop an expired item before its proof is verified.
+//! All pages share one root, prefix and expiry time, and each page starts with the last leaf of the previous one.
+//! Nothing is returned from an invalid proof, and expired items are dropped only after verification.
 
 use ledger_types::Digest;
 
@@ -31,8 +31,8 @@ impl ListCheck {
         Ok(ListCheck { state_root, prefix, expiry_time, kept: None, is_complete: false })
     }
 
-    /// Verifies the answer to the next request and returns its new items. An error changes nothing, and another answer
-    /// may be tried.
+    /// Verifies the next page and returns its new items. An error leaves the state unchanged, so the page can be
+    /// retried.
     pub fn accept(&mut self, proof: &ListProof) -> Result<Vec<ListItem>, ListError> {
         let mut items = self.accept_leaves(proof)?;
         items.retain(|item| !item.record.is_expired(self.expiry_time));

@@ -1,8 +1,8 @@
-//! Proofs that a run of leaves is everything under a key prefix in a state root, or a page of it.
+//! Range proofs: that a run of leaves is the complete set of keys under a prefix, or one page of that set.
 //!
-//! Owns the bytes of these proofs and the verification of each one by itself; [`super::ListCheck`] verifies a list of
-//! several pages. Must never take the root or the prefix from the proof: the caller supplies both. Each leaf is proved
-//! present as by a key proof; that none is missing holds if the root was computed honestly.
+//! This module encodes and verifies single proofs; [`super::ListCheck`] links the pages of a list. The root and the
+//! prefix always come from the caller, never from the proof. Each leaf's presence is as strongly proved as by a key
+//! proof. Completeness also assumes that the root was computed honestly.
 
 use ledger_types::Digest;
 use ledger_types::limits::{PAGE_ITEMS_MAX, STATE_KEY_BYTES_MAX};
@@ -15,7 +15,7 @@ use crate::encoding::{DecodeError, Reader, Writer};
 use crate::hash;
 use crate::transaction::{RECORD_LEN, Record};
 
-/// Most leaves in one proof: the last leaf of the previous page and a full page of new ones.
+/// Maximum leaves in one proof: the last leaf of the previous page and a full page of new ones.
 pub const LIST_LEAVES_MAX: usize = PAGE_ITEMS_MAX + 1;
 /// Smallest size of an encoded leaf in bytes: the length of its key and its record.
 pub(super) const LEAF_BYTES_MIN: usize = 2 + RECORD_LEN;
@@ -75,12 +75,12 @@ pub struct ProvedPage {
     pub is_last: bool,
 }
 
-/// The answer to a request for a list or its next page.
+/// The proof for a list or for one of its pages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ListProof {
     /// No key has the prefix: the key proof of the prefix, used as a key.
     Empty(KeyProof),
-    /// The whole list at once.
+    /// The complete list in one proof.
     Whole(PrefixProof),
     /// One page of the list.
     Page(PageProof),
@@ -88,56 +88,56 @@ pub enum ListProof {
 
 /// Why a list proof is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the fields")]
 pub enum ListError {
-    #[error("the prefix has {len} bytes; state keys have 1 to 2048")]
+    #[error("prefix has {len} bytes, but state keys must have 1 to 2048")]
     PrefixLength { len: usize },
     #[error("bit {bit} is out of range")]
     BitOutOfRange { bit: u16 },
-    #[error("bit {bit} does not come after the one before it")]
+    #[error("path bits are not strictly increasing at bit {bit}")]
     BitsNotIncreasing { bit: u16 },
     /// The path goes beyond the prefix, so that leaves with the prefix may be missing.
     #[error("bit {bit} of the path is beyond the prefix")]
     BitBeyondPrefix { bit: u16 },
     /// There are no leaves; an empty list has another kind of proof.
-    #[error("there are no leaves")]
+    #[error("proof has no leaves")]
     NoLeaves,
     #[error("leaf {index} does not begin with the prefix")]
     OutsidePrefix { index: usize },
-    #[error("the key of leaf {index} has {len} bytes; state keys have 1 to 2048")]
+    #[error("key of leaf {index} has {len} bytes, but state keys must have 1 to 2048")]
     LeafKeyLength { index: usize, len: usize },
-    #[error("leaf {index} does not come after the one before it")]
+    #[error("leaves are not in ascending key order at leaf {index}")]
     NotAscending { index: usize },
     #[error("the record of leaf {index} is malformed: {error}")]
     Record { index: usize, error: DecodeError },
     /// The first leaf is not on side 1 at a branch to its left.
-    #[error("nothing is left of the first leaf at bit {bit}")]
+    #[error("invalid left sibling of the first leaf at bit {bit}")]
     NotLeft { bit: u16 },
     /// The last leaf is not on side 0 at a branch to its right.
-    #[error("nothing is right of the last leaf at bit {bit}")]
+    #[error("invalid right sibling of the last leaf at bit {bit}")]
     NotRight { bit: u16 },
     /// Neighbors are separated by the same bit without a smaller one between, which is impossible in a tree. The checks
     /// of the outer leaves' sides already exclude such proofs; otherwise the computed root would depend on the order of
     /// evaluation.
-    #[error("bit {bit} separates twice")]
+    #[error("duplicate separator bit {bit}")]
     EqualSeparators { bit: u16 },
-    #[error("the list leads to another state root")]
+    #[error("computed root does not match the state root")]
     WrongRoot,
-    #[error("the proof of an empty list does not hold: {0}")]
+    #[error("invalid proof of an empty list: {0}")]
     Key(ProofError),
-    #[error("a leaf begins with the prefix, the list is not empty")]
+    #[error("list is claimed to be empty, but a leaf has the prefix")]
     NotEmpty,
-    #[error("leaves of the list come before its first page")]
+    #[error("first page omits leaves at the start of the list")]
     NotTheFirst,
-    #[error("the page does not begin with the leaf that was last before")]
+    #[error("page does not start with the last leaf of the previous page")]
     NotTheNext,
-    #[error("the page adds nothing and is not the last")]
+    #[error("non-final page has no new leaves")]
     NothingAdded,
-    #[error("what follows a page is not a page")]
+    #[error("continuation of a paginated list is not a page proof")]
     NotAPage,
-    #[error("the list was complete already")]
+    #[error("unexpected page after the end of the list")]
     AfterTheLast,
-    #[error("leaves of the list come after the last of its pages")]
+    #[error("list is incomplete: leaves remain after the last page")]
     Unfinished,
 }
 
@@ -226,8 +226,8 @@ impl PageProof {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<PageProof, DecodeError> {
-        let left = read_path(reader, "page left of it")?;
-        let right = read_path(reader, "page right of it")?;
+        let left = read_path(reader, "left path of the page")?;
+        let right = read_path(reader, "right path of the page")?;
         Ok(PageProof { left, right, leaves: read_leaves(reader)? })
     }
 }

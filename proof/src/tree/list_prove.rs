@@ -16,10 +16,10 @@ use crate::transaction::RECORD_LEN;
 /// Size limits of one proof. A page has at least one new leaf, whatever the limits are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ListLimits {
-    /// Most new leaves; capped at `PAGE_ITEMS_MAX`.
+    /// Maximum new leaves; capped at `PAGE_ITEMS_MAX`.
     pub items: usize,
-    /// Most bytes of encoded new leaves. The last leaf of the previous page and the hashes on both sides come on top: a
-    /// few kilobytes, unless keys were chosen to make the tree deep.
+    /// Maximum encoded size of the new leaves in bytes. Excludes the repeated last leaf of the previous page and the
+    /// sibling hashes, which take a few kilobytes unless keys were chosen to make the tree deep.
     pub leaf_bytes: usize,
 }
 
@@ -31,9 +31,11 @@ struct Run {
 }
 
 impl StateTree {
-    /// Proves which keys have `prefix`: all of them if they fit the limits, otherwise a first page; with `kept`, the
-    /// page that starts with this key, the last one of the previous page. `None` if there is no such key. The rows must
-    /// be those of the tree's state. An empty tree proves nothing and is a fault: every vault has its descriptor.
+    /// Proves which keys have `prefix`: all of them if they fit the limits, otherwise the first page. With `kept`, the
+    /// last key of the previous page, proves the page that starts with it; `None` if that key does not exist.
+    ///
+    /// The rows must be those of the tree's state. An empty tree is reported as corruption, because every vault has a
+    /// descriptor.
     pub fn prove_list(
         &mut self,
         prefix: &[u8],
@@ -108,7 +110,7 @@ impl StateTree {
 
 /// The rows do not match the leaves of the tree.
 const CONTRADICTION: ReadFault =
-    ReadFault::Corrupt { what: "the state rows of a list contradict the tree" };
+    ReadFault::Corrupt { what: "the state rows of a list do not match the tree" };
 
 /// Reads the rows from `kept` on, which does not count towards the limits, or from the first on.
 fn read_run(
@@ -127,7 +129,7 @@ fn read_run(
             return false;
         }
         let Ok(record) = <[u8; RECORD_LEN]>::try_from(record) else {
-            fault = Some(ReadFault::corrupt("a state row's record has another length"));
+            fault = Some(ReadFault::corrupt("a state record has the wrong length"));
             return false;
         };
         let leaf = ListLeaf { key: key.to_vec(), record };

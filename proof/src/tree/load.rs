@@ -39,7 +39,7 @@ pub trait TreeStore {
             }
             false
         })?;
-        found.transpose().map_err(|_| ReadFault::corrupt("a state row's record has another length"))
+        found.transpose().map_err(|_| ReadFault::corrupt("a state record has the wrong length"))
     }
 
     /// The hash of the record in each key's row, or `None` for a key without a row. Keys must be distinct and
@@ -55,7 +55,7 @@ pub trait TreeStore {
                 }
                 if next < keys.len() && keys[next] == row_key {
                     if record.len() != RECORD_LEN {
-                        fault = Some(ReadFault::corrupt("a state row's record has another length"));
+                        fault = Some(ReadFault::corrupt("a state record has the wrong length"));
                     }
                     hashes[next] = Some(hash::plain(record));
                     (next, skipped) = (next + 1, 0);
@@ -168,13 +168,13 @@ impl StateTree {
         let loaded = loaded.expect("a decoded page has two entries or more");
         let (_, expected, _) = self.slot();
         if loaded.hash != expected || loaded.leaf_count != leaf_count {
-            return Err(ReadFault::corrupt("a page of the state tree has another hash or count"));
+            return Err(ReadFault::corrupt("a page of the state tree has the wrong hash or leaf count"));
         }
         let super::Node::Branch(root) = loaded.node.view() else {
             unreachable!("two entries make a branch");
         };
         if self.branches[root].bit < self.slot_bits() {
-            return Err(ReadFault::corrupt("a page splits on a bit that is above it"));
+            return Err(ReadFault::corrupt("a page splits on a bit that belongs to an ancestor"));
         }
         self.branches[root].page = page_index;
         self.set_slot(loaded.node, expected, false);
@@ -222,7 +222,7 @@ impl StateTree {
         self.set_slot(loaded.node, loaded.hash, false);
         if loaded.hash != expected || loaded.leaf_count != leaf_count {
             if rows == RowsAt::TreeState {
-                return Err(ReadFault::corrupt("the state rows of a bucket have another hash"));
+                return Err(ReadFault::corrupt("the state rows of a bucket do not match its hash"));
             }
             self.mark_path(loaded.leaf_count as i64 - leaf_count as i64);
         }
@@ -244,11 +244,11 @@ fn read_leaves(
             return false;
         }
         if record.len() != RECORD_LEN {
-            fault = Some(ReadFault::corrupt("a state row's record has another length"));
+            fault = Some(ReadFault::corrupt("a state record has the wrong length"));
             return false;
         }
         if rows == RowsAt::TreeState && leaves.len() as u64 == BUCKET_LEAVES {
-            fault = Some(ReadFault::corrupt("a bucket has more state rows than it may"));
+            fault = Some(ReadFault::corrupt("a bucket has too many state rows"));
             return false;
         }
         let hash = hash::state_leaf(key, &hash::plain(record));

@@ -1,4 +1,5 @@
-//! The state tree: a binary trie over a vault's state keys whose branches commit to the bit they split on.
+//! The state tree: a Merkle crit-bit tree (binary Patricia trie) over a vault's state keys. Each branch commits to the
+//! bit that it splits on.
 //!
 //! Its shape and root depend only on the set of (key, record) pairs. Memory holds the recently used branches and keys;
 //! the rest is *buckets* (up to [`BUCKET_LEAVES`] leaves, read again from the state rows, never stored themselves) and
@@ -11,7 +12,7 @@
 //! at the anchor and [`StateTree::reconcile`]d with the keys that later blocks changed. A tree can be opened at any
 //! earlier height in the same manner: at an anchor whose pages still exist, with rows as of that height.
 //!
-//! Must never do I/O of its own: rows and pages come through [`TreeStore`]. Page IDs and page boundaries are local to a
+//! The tree does no I/O: rows and pages are read through [`TreeStore`]. Page IDs and page boundaries are local to a
 //! replica and appear in no hash.
 
 mod assembly;
@@ -46,11 +47,11 @@ pub use load::TreeStore;
 pub use nodes::bits;
 pub use page::{PageReference, PageSummary, PageWrite};
 
-/// Most leaves of a subtree that is not stored in pages.
+/// Maximum leaves of a subtree that is not stored in pages.
 pub const BUCKET_LEAVES: u64 = 16;
 /// Each page level covers this many times the leaves of the one below.
 const PAGE_FANOUT: u64 = 16;
-/// Most branches in one page.
+/// Maximum branches in one page.
 const PAGE_BRANCHES_MAX: usize = 256;
 /// Overhead of one key allocation in bytes.
 const ALLOCATION_BYTES: usize = 16;
@@ -232,8 +233,8 @@ impl StateTree {
         Ok(())
     }
 
-    /// Begins a use of the tree. The counter wraps within weeks on a busy vault, which only disturbs the order of
-    /// evictions.
+    /// Advances the LRU generation. The counter wraps within weeks on a busy vault, which only perturbs the eviction
+    /// order.
     fn next_generation(&mut self) {
         self.generation = self.generation.wrapping_add(1);
     }
@@ -333,7 +334,7 @@ impl StateTree {
         }
         assert!(
             self.slot_bits() <= bit,
-            "a key differs from the leaf it leads to at no bit of the way"
+            "a key matches its nearest leaf on every branch bit of the path"
         );
         let (displaced, displaced_hash, displaced_stale) = self.slot();
         let leaf_count = self.count_of(displaced) + 1;
@@ -382,7 +383,7 @@ impl StateTree {
     /// Marks the path: the subtree at its end changed and has `change` more leaves.
     fn mark_path(&mut self, change: i64) {
         let add =
-            |count: u64| count.checked_add_signed(change).expect("counts cover what is removed");
+            |count: u64| count.checked_add_signed(change).expect("leaf counts do not underflow");
         self.leaf_count = add(self.leaf_count);
         let Some((last, above)) = self.path.split_last() else { return };
         self.root_stale = true;
@@ -403,7 +404,7 @@ impl StateTree {
             return;
         }
         let Node::Branch(root) = self.root.view() else {
-            unreachable!("only a branch's hash waits");
+            unreachable!("only a branch can have a stale hash");
         };
         let (mut stack, mut buffer) = (vec![root], Vec::new());
         while let Some(&index) = stack.last() {
@@ -414,7 +415,7 @@ impl StateTree {
             }
             let side = branch.stale.trailing_zeros() as usize;
             let Node::Branch(child_index) = branch.children[side].view() else {
-                unreachable!("only a branch's hash waits");
+                unreachable!("only a branch can have a stale hash");
             };
             let child = &self.branches[child_index];
             if child.stale != 0 {
@@ -424,7 +425,7 @@ impl StateTree {
             let child_hash = self.branch_hash(child_index);
             self.branches.set_hash(index, side, child_hash);
             self.branches[index].stale &= !(1 << side);
-            // Now, while the bucket is in the CPU caches.
+            // Pack the bucket now, while it is in the CPU cache.
             if self.branches[index].leaf_count > BUCKET_LEAVES {
                 self.pack(Step { branch: index, side }, &mut buffer);
             }

@@ -1,7 +1,7 @@
-//! What the tree consists of: the bits of keys, on which its branches split, and its nodes in memory.
+//! In-memory nodes of the state tree, and the key bits on which its branches split.
 //!
-//! Nodes are in four arrays addressed by 32-bit IDs, so that none needs an allocation of its own (except a leaf's key).
-//! Must never hash.
+//! Nodes live in four arenas addressed by 32-bit IDs, so that none needs its own allocation (except a leaf's key).
+//! Hashing is done elsewhere.
 
 use std::ops::{Index, IndexMut};
 
@@ -168,8 +168,8 @@ impl<T: Default> Arena<T> {
         self.items.len() - self.free.len()
     }
 
-    /// Bytes of the items in use. Spare capacity and free slots come on top, the latter up to a quarter before the
-    /// array is compacted.
+    /// Bytes of the items in use. Excludes spare capacity and free slots, which can reach a quarter of the arena before
+    /// it is compacted.
     pub(super) fn bytes(&self) -> usize {
         self.len() * size_of::<T>()
     }
@@ -191,13 +191,13 @@ impl<T: Default> Arena<T> {
 #[repr(align(64))]
 struct Hashes([Digest; 2]);
 
-/// The loaded branches. Hashes are stored separately: a lookup in a large tree waits for memory at nearly every branch,
+/// The loaded branches. Hashes are stored separately: a lookup in a large tree has a cache miss at nearly every branch,
 /// and two branches fit into a cache line that could not hold one with its hashes. Each branch has the hashes of both
 /// children, so neither rehashing it nor a proof through it touches the sibling's memory.
 #[derive(Default)]
 pub(super) struct Branches {
     ways: Arena<Branch>,
-    /// Has the same indexes.
+    /// Parallel to the branch arena.
     hashes: Arena<Hashes>,
 }
 
@@ -205,7 +205,7 @@ impl Branches {
     pub(super) fn insert(&mut self, branch: Branch, hashes: [Digest; 2]) -> u32 {
         let index = self.ways.insert(branch);
         let beside = self.hashes.insert(Hashes(hashes));
-        assert_eq!(index, beside, "both arrays give out the same places");
+        assert_eq!(index, beside, "both arenas allocate the same index");
         index
     }
 
@@ -386,7 +386,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bits_differences_and_order_follow_the_definition(a in key(), b in key()) {
+        fn bits_match_reference(a in key(), b in key()) {
             let (bits_a, bits_b) = (all_bits(&a), all_bits(&b));
             for (index, bit) in bits_a.iter().enumerate() {
                 prop_assert_eq!(side(&a, index as u16), *bit);
@@ -398,7 +398,7 @@ mod tests {
         }
 
         #[test]
-        fn a_prefix_starts_the_run_of_keys_that_have_it(a in key(), b in key(), bits in 0u16..60) {
+        fn bit_prefix_sorts_before_all_matching_keys(a in key(), b in key(), bits in 0u16..60) {
             let start = prefix(&a, bits);
             let expected = all_bits(&a)[..usize::from(bits)] == all_bits(&b)[..usize::from(bits)];
             prop_assert_eq!(has_prefix(&b, &start, bits), expected);

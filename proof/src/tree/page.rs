@@ -1,4 +1,4 @@
-//! Bytes of stored pages. Local to a replica: only the hashes inside are shared.
+//! Encoding of stored tree pages. The format is local to a replica; only the hashes in it are shared.
 //!
 //! A page is a run of unloaded subtrees in key order with the bits that separate neighbors. Its branches follow from
 //! these: the smallest bit is on top.
@@ -22,7 +22,7 @@ const ENTRY_BYTES_MIN: usize = 39;
 
 /// A change of one stored page by a flush, in the same batch as the anchor.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub enum PageWrite {
     Put {
         id: u64,
@@ -95,7 +95,7 @@ impl PageEncoder<'_> {
     }
 
     fn entry(&mut self, separator: u16, tag: u8, hash: &Digest) -> Writer<'_> {
-        self.entries_left = self.entries_left.checked_sub(1).expect("no more entries than said");
+        self.entries_left = self.entries_left.checked_sub(1).expect("no more entries than declared");
         let mut writer = Writer::new(&mut self.bytes);
         writer.u16(separator);
         writer.u8(tag);
@@ -104,7 +104,7 @@ impl PageEncoder<'_> {
     }
 
     pub(super) fn finish(self) -> Vec<u8> {
-        assert_eq!(self.entries_left, 0, "as many entries as said");
+        assert_eq!(self.entries_left, 0, "all declared entries were written");
         self.bytes
     }
 }

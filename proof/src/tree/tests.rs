@@ -258,18 +258,18 @@ fn run(seed: u64, steps: u64, pack_above_leaves: u64) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn any_history_has_the_root_of_the_definition(seed in any::<u64>()) {
+    fn tree_root_matches_reference_for_random_histories(seed in any::<u64>()) {
         run(seed, 30, u64::MAX);
     }
 
     #[test]
-    fn packed_tree_has_the_root_of_the_definition(seed in any::<u64>()) {
+    fn packed_tree_root_matches_reference(seed in any::<u64>()) {
         run(seed, 30, 0);
     }
 }
 
 #[test]
-fn packed_tree_needs_less_than_half_the_memory_and_reads_no_rows() {
+fn packed_tree_halves_memory_and_reads_no_rows() {
     const KEYS: u64 = 5_000;
     let key = |number: u64| format!("\x01account:{:08x}", number * 2_654_435_761 % (1 << 32));
     let all =
@@ -288,7 +288,7 @@ fn packed_tree_needs_less_than_half_the_memory_and_reads_no_rows() {
 
 /// Grows to four levels of pages, then deletes nearly all keys.
 #[test]
-fn a_tree_of_many_pages_grows_and_shrinks() {
+fn tree_grows_and_shrinks_across_page_levels() {
     let mut replica = Replica::new();
     let key = |number: u64| hash::plain(&number.to_be_bytes()).0[..12].to_vec();
     for block in 0..4u64 {
@@ -317,7 +317,7 @@ fn a_tree_of_many_pages_grows_and_shrinks() {
 
 /// Each key is a prefix of the next, so every branch has a single leaf on one side.
 #[test]
-fn the_deepest_tree_is_cut_into_bounded_pages() {
+fn tree_of_maximum_depth_has_bounded_pages() {
     let mut replica = Replica::new();
     let keys: Vec<Vec<u8>> = (1..=2048).map(|len| vec![0xff; len]).collect();
     replica.block(keys.iter().map(|key| (key.clone(), Some(record(1)))).collect());
@@ -335,7 +335,7 @@ fn the_deepest_tree_is_cut_into_bounded_pages() {
 
 /// The fuzzer's inputs are pages as they were first stored, after the anchor that leads to them.
 #[test]
-fn pages_keep_their_bytes() {
+fn page_encoding_is_stable() {
     for (keys, stored) in [
         (17u8, &include_bytes!("../../../fuzz/corpus/tree_page/seed-17-keys")[..]),
         (60, &include_bytes!("../../../fuzz/corpus/tree_page/seed-60-keys")[..]),
@@ -361,7 +361,7 @@ fn stored_replica() -> Replica {
 }
 
 #[test]
-fn every_changed_byte_of_a_page_is_noticed_or_means_nothing() {
+fn page_corruption_is_detected_or_harmless() {
     let replica = stored_replica();
     let root_page = replica.anchor.root_page.unwrap();
     let honest = replica.rows.pages[&root_page].clone();
@@ -385,7 +385,7 @@ fn every_changed_byte_of_a_page_is_noticed_or_means_nothing() {
 }
 
 #[test]
-fn rows_that_contradict_the_tree_are_corrupt() {
+fn tree_reports_mismatched_rows_as_corruption() {
     let key = 5u64.to_be_bytes().to_vec();
     let damages: [fn(&mut Rows, &Vec<u8>); 4] = [
         |rows, key| rows.records.get_mut(key).unwrap()[60] ^= 1,
@@ -412,7 +412,7 @@ fn rows_that_contradict_the_tree_are_corrupt() {
 
 /// A bucket that grew far beyond its size after the anchor is split during reconciliation.
 #[test]
-fn buckets_that_grew_or_emptied_since_the_anchor_are_caught_up() {
+fn reconcile_handles_grown_and_emptied_buckets() {
     let mut replica = stored_replica();
     let grown = (0..500u64)
         .map(|n| ([&7u64.to_be_bytes()[..], &n.to_be_bytes()].concat(), Some(record(n))));
@@ -429,7 +429,7 @@ fn buckets_that_grew_or_emptied_since_the_anchor_are_caught_up() {
 }
 
 #[test]
-fn a_tree_goes_back_to_the_rows_of_an_earlier_height() {
+fn reconcile_rolls_back_to_earlier_height() {
     let mut replica = stored_replica();
     let past = Rows { pages: BTreeMap::new(), ..replica.rows.clone() };
     let (root, mut dice) = (past.naive_root(), Dice(5));
@@ -452,7 +452,7 @@ fn a_tree_goes_back_to_the_rows_of_an_earlier_height() {
 }
 
 #[test]
-fn records_of_many_keys_are_those_of_each() {
+fn record_hashes_match_point_lookups() {
     let replica = stored_replica();
     let mut dice = Dice(11);
     for gap in [1, 2, 50, 700] {
@@ -469,7 +469,7 @@ fn records_of_many_keys_are_those_of_each() {
 }
 
 #[test]
-fn a_tree_can_move_to_another_thread() {
+fn tree_is_send() {
     fn assert_send<T: Send>() {}
     assert_send::<StateTree>();
 }

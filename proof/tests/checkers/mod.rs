@@ -1,7 +1,7 @@
 //! Runs the verifiers in other languages that `proof/checkers/install.sh` installed below the target directory. If one
 //! is missing, the check is reported as skipped.
 
-#![allow(clippy::unwrap_used, reason = "a checker that answers nonsense fails its test")]
+#![allow(clippy::unwrap_used, reason = "malformed checker output fails the test")]
 #![allow(clippy::disallowed_methods, reason = "checkers are processes that read files")]
 #![allow(dead_code, reason = "each test file uses a part")]
 #![allow(unreachable_pub, reason = "shared by test files as a module")]
@@ -44,7 +44,7 @@ fn installed(test: &str, language: &str) -> Option<PathBuf> {
     None
 }
 
-/// Runs a check with `input` as a file and parses its answer. Errors end the test.
+/// Runs a checker with `input` as a file and parses its output. Panics on any error.
 fn ask(mut command: Command, test: &str, input: &Value) -> Value {
     let name = format!("checker-{}-{}.json", test.replace(' ', "-"), std::process::id());
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);

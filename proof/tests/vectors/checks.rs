@@ -1,7 +1,6 @@
-//! What the verifier says about golden vectors of key proofs and answers, from their JSON alone.
+//! Evaluates the golden vectors of key proofs and verified reads from their JSON alone.
 //!
-//! Owns the form of the fields that these vectors share; one of another form ends the program. The check in
-//! WebAssembly, `proof/wasm`, uses this file as well.
+//! Panics on a malformed vector. Also included by the WebAssembly check in `proof/wasm`.
 
 use ledger_proof::{
     KeyProof, Origin, Presence, ReadHeight, ReadRequest, TimeRule, Trust, TrustBundle,
@@ -10,7 +9,7 @@ use ledger_proof::{
 use ledger_types::{Digest, StateKey};
 use serde_json::{Value, json};
 
-/// A client that gets the answer of a vector.
+/// The client state described by a vector.
 pub(crate) struct Client {
     pub(crate) origin: Origin,
     pub(crate) known: Option<VerifiedCheckpoint>,

@@ -1,8 +1,8 @@
-//! The verifier without an operating system: a WebAssembly module that checks golden vectors.
+//! Runs the verifier as a WebAssembly module against the golden vectors of key proofs and verified reads in
+//! `proof/vectors/`, including signature checks.
 //!
-//! Owns nothing but the check of key proofs and verified reads, signatures included, against the vectors in
-//! `proof/vectors/`. Must never import anything: `check.mjs` refuses a module that does, which detects any use of a
-//! clock, a random number or a file in the verifier.
+//! `check.mjs` rejects a module that has imports, which detects any use of a clock, randomness or files in the
+//! verifier.
 
 #[path = "../../tests/vectors/checks.rs"]
 mod checks;
@@ -12,10 +12,10 @@ use std::process::ExitCode;
 use checks::{check_key_proof, check_read};
 use serde_json::Value;
 
-/// Fewest vectors in a file. A file that lost some would pass otherwise.
+/// Minimum vectors per file. A file that lost some would otherwise pass.
 const VECTORS_MIN: usize = 15;
 
-/// Succeeds if every vector gives the expected result. A malformed vector ends the program.
+/// Succeeds if every vector gives the expected result. Panics on a malformed vector.
 fn main() -> ExitCode {
     let agrees = agrees_on(include_str!("../../vectors/key_proof.json"), check_key_proof)
         && agrees_on(include_str!("../../vectors/verified_read.json"), check_read);

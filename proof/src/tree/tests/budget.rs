@@ -4,9 +4,9 @@ use super::*;
 
 /// Memory budget of the tree between batches.
 const BUDGET_BYTES: usize = 96 * 1024;
-/// Most keys changed by a batch.
+/// Maximum keys changed by a batch.
 const ROUND_KEYS: u64 = 50;
-/// Most memory loaded per changed key during a batch: a bucket and the pages above it, most of which are shared by the
+/// Maximum memory loaded per changed key during a batch: a bucket and the pages above it, most of which are shared by the
 /// keys of one batch.
 const LOADED_BYTES_PER_KEY: usize = 4 * 1024;
 /// Changed keys after which pages are written, unless the budget requires it earlier.
@@ -25,7 +25,7 @@ fn trim(replica: &mut Replica) {
         replica.tree.evict(BUDGET_BYTES / 2);
     }
     let held = replica.tree.memory_bytes();
-    assert!(held <= BUDGET_BYTES, "{held} bytes after giving back");
+    assert!(held <= BUDGET_BYTES, "{held} bytes after eviction");
 }
 
 fn entity(number: u64) -> Vec<u8> {
@@ -34,7 +34,7 @@ fn entity(number: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_tree_larger_than_its_budget_stays_within_it_and_keeps_the_root() {
+fn eviction_keeps_tree_within_budget_and_preserves_root() {
     const KEYS: u64 = 10_000;
     let (mut replica, mut dice) = (Replica::new(), Dice(7));
     // In key order, so that most of the time goes into the random batches below.

@@ -159,7 +159,7 @@ fn run_lists(seed: u64) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
     #[test]
-    fn any_list_is_what_the_rows_hold(seed in any::<u64>()) {
+    fn list_proof_matches_filtered_rows(seed in any::<u64>()) {
         run_lists(seed);
     }
 }
@@ -203,7 +203,7 @@ impl TreeStore for PageCounter<'_> {
 }
 
 #[test]
-fn a_page_reads_its_own_rows_and_the_pages_at_its_ends() {
+fn list_page_reads_only_its_rows_and_boundary_pages() {
     let mut replica = Replica::new();
     let key = |number: u64| [&[1], &hash::plain(&number.to_be_bytes()).0[..12]].concat();
     replica.block((0..16_000).map(|number| (key(number), Some(record(number)))).collect());
@@ -230,7 +230,7 @@ fn a_page_reads_its_own_rows_and_the_pages_at_its_ends() {
 }
 
 #[test]
-fn pages_begin_with_kept_leaves_of_the_list_only() {
+fn list_page_requires_existing_start_key() {
     let mut replica = stored_lists();
     let prefix = StateKey::resource_prefix("document:3", None);
     let some = replica.rows.records.keys().find(|key| key.starts_with(&prefix)).unwrap().clone();
@@ -246,7 +246,7 @@ fn pages_begin_with_kept_leaves_of_the_list_only() {
 }
 
 #[test]
-fn rows_that_contradict_the_tree_make_no_list() {
+fn list_proof_fails_on_mismatched_rows() {
     let prefix = [&[2], &b"document:1"[..]].concat();
     let mut replica = stored_lists();
     let keys = replica.rows.records.keys().filter(|key| key.starts_with(&prefix));
@@ -281,7 +281,7 @@ fn rows_that_contradict_the_tree_make_no_list() {
 
 /// The run and both sides of it are as deep as keys are long.
 #[test]
-fn the_deepest_lists_are_proved() {
+fn list_proof_handles_maximum_depth() {
     let mut replica = Replica::new();
     let keys: Vec<Vec<u8>> = (1..=2048).map(|len| vec![0xff; len]).collect();
     replica.block(keys.iter().map(|key| (key.clone(), Some(record(1)))).collect());
