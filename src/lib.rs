@@ -1,7 +1,7 @@
-//! A node of the ledger: the only crate with a runtime, sockets and configuration.
+//! The Ledger server: configuration, the gRPC and HTTP APIs, the control plane, and the transport between nodes.
 //!
-//! Owns wiring and all external interfaces. Must never decide what a command does or whether a proof is valid; that is
-//! below, in crates without I/O.
+//! This crate wires the parts together and does the I/O. The semantics of commands and the verification of proofs live
+//! in lower crates without I/O.
 
 pub mod api;
 pub mod background;

@@ -1,6 +1,6 @@
-//! The `ledger` binary: a node, and printing of the settings.
+//! The `ledger` binary: runs a node, or prints its configuration.
 //!
-//! Owns the command line and the process: arguments, logging, exit codes. Must never contain logic of the node itself.
+//! This file handles only arguments, logging setup and exit codes. The node itself is in the library.
 
 mod stdio;
 
@@ -15,7 +15,8 @@ use ledger::lifecycle::{log_format, log_output};
 use ledger::node;
 use rustix::fs::Mode;
 
-/// glibc's allocator kept several hundred megabytes of answered requests in its many arenas. This one returns them.
+/// With glibc's allocator, several hundred megabytes of freed request buffers stayed in its arenas. jemalloc returns
+/// them.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -59,19 +60,19 @@ fn main() -> ExitCode {
 }
 
 fn command_line() -> Command {
-    let serve = Command::new("serve").about("Runs a node (what plain `ledger` does too)");
+    let serve = Command::new("serve").about("Run a node (the default command)");
     let print = Command::new("print")
-        .about("Prints every setting")
-        .arg(Arg::new("origin").long("origin").num_args(0).help("Tell where each value came from"))
+        .about("Print the effective value of every setting")
+        .arg(Arg::new("origin").long("origin").num_args(0).help("Show the source of each value"))
         .arg(
             Arg::new("format")
                 .long("format")
                 .value_parser(["table", "json"])
                 .default_value("table")
-                .help("How to print"),
+                .help("Output format"),
         );
     let config = Command::new("config")
-        .about("Shows the settings")
+        .about("Inspect the configuration")
         .subcommand_required(true)
         .subcommand(print);
     with_settings(Command::new("ledger"))
@@ -81,14 +82,14 @@ fn command_line() -> Command {
         .subcommand(config)
 }
 
-/// Adds the settings as global options, so that they count before and after a subcommand.
+/// Adds the settings as global options, so that they are accepted before and after a subcommand.
 fn with_settings(command: Command) -> Command {
     let file = Arg::new("config-file")
         .long("config")
         .env("LEDGER_CONFIG")
         .value_name("FILE")
         .global(true)
-        .help("TOML file with settings, or - for standard input; its keys are the flags with underscores");
+        .help("TOML configuration file, or - for standard input; keys are the flag names with underscores");
     let flags = SETTINGS.iter().map(|setting| {
         let Setting { env, default, doc, .. } = setting;
         let help = format!("{doc} [env: {env}] [default: {default}]");
@@ -110,7 +111,7 @@ fn gather(arguments: &ArgMatches) -> Result<RawConfig, ConfigError> {
 fn validate(raw: &RawConfig) -> Result<Config, ConfigError> {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     let (host_name, memory_bytes) = (node::host_name(), available_bytes());
-    // Without a hosts file, the machine has no full name.
+    // Without a hosts file, the machine has no fully qualified name.
     let hosts = std::fs::read("/etc/hosts").unwrap_or_default();
     let full_name = full_name(&hosts, &host_name);
     let full_name = full_name.as_deref();

@@ -1,6 +1,7 @@
-//! A node from start to stop: the order in which its parts start and stop.
+//! Startup and graceful shutdown of a node.
 //!
-//! Owns that order. Must never contain the logic of a part, which belongs to the part's own file.
+//! Startup opens the store and the listeners, bootstraps or joins a cluster, and starts the services. Shutdown
+//! transfers leadership, drains requests, and stops the shards. This file defines only that order.
 
 mod clients;
 mod retired;
@@ -42,43 +43,43 @@ use crate::metrics::RequestMetrics;
 use crate::shards::leadership::drain_leadership;
 use crate::signing::quarantine::QuarantineError;
 
-/// How long a node that stops listens to the leaders of its shards: a heartbeat comes at least that often.
+/// How long a stopping node waits for the latest commit index of its shards. A heartbeat arrives at least this often.
 const COMMIT_NEWS_TIME: Duration = Duration::from_millis(300);
-/// Time limit for transferring leadership away during a stop.
+/// Timeout for leadership transfers during shutdown.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(2);
-/// Time limit for open requests during a stop.
+/// Timeout for draining open requests during shutdown.
 const DRAIN_TIME: Duration = Duration::from_secs(6);
-/// Time limit for that and all that follows, until the process has ended. What is acknowledged is durable before.
+/// Timeout for the drain and the rest of the shutdown. Acknowledged writes are already durable, so aborting is safe.
 const STOP_TIME_MAX: Duration = Duration::from_secs(90);
 
-/// Why a node does not start, or stops with an error.
+/// Why a node fails to start, or stops with an error.
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum NodeError {
-    #[error("the data directory {path} cannot be used")]
+    #[error("failed to open data directory {path}")]
     Store { path: PathBuf, source: OpenError },
     /// A listener cannot be opened, or the runtime cannot be started.
     #[error("{what}")]
     Io { what: String, source: std::io::Error },
-    #[error("the node cannot join a cluster")]
+    #[error("failed to bootstrap or join a cluster")]
     Bootstrap(#[from] BootstrapError),
     /// The join secret cannot be used.
     #[error(transparent)]
     Secret(#[from] SecretError),
     /// `LEDGER_TLS_DIR` cannot be used.
-    #[error("the node's certificate cannot be used")]
+    #[error("failed to load the node's TLS certificate")]
     Certificates(#[from] CertificateError),
-    #[error("the store's knowledge of other nodes failed")]
+    #[error("cluster membership error")]
     Peers(#[from] StateError),
     #[error("the node was decommissioned")]
     Retired,
-    #[error("the shards on disk cannot be started")]
+    #[error("failed to start the local shards")]
     Boot(#[from] BootError),
-    #[error("the node's list of vaults in quarantine cannot be read")]
+    #[error("failed to load quarantined vaults")]
     Quarantine(#[from] QuarantineError),
-    #[error("the {listener} listener ended")]
+    #[error("the {listener} listener exited unexpectedly")]
     ListenerEnded { listener: &'static str },
-    #[error("the shards' driver failed")]
+    #[error("the shard driver failed")]
     Driver(#[from] DriverError),
 }
 
@@ -88,8 +89,8 @@ pub fn host_name() -> String {
     if name.is_empty() { "localhost".to_owned() } else { name }
 }
 
-/// Runs a node until the process receives a stop signal, or the node was decommissioned. One that starts with the empty
-/// store of a decommissioned node deletes it and begins anew.
+/// Runs a node until the process receives a stop signal or the node is decommissioned. A node that starts with the
+/// empty store of a decommissioned node deletes it and joins as a new node.
 pub fn run(config: Config) -> Result<(), NodeError> {
     loop {
         match run_store(config.clone()) {
@@ -108,7 +109,7 @@ fn run_store(mut config: Config) -> Result<(), NodeError> {
         .thread_name("serve")
         .build()
         .map_err(|source| NodeError::Io {
-            what: "the runtime cannot be started".to_owned(),
+            what: "failed to start the async runtime".to_owned(),
             source,
         })?;
     let signals = {
@@ -139,7 +140,7 @@ async fn serve(
     let web = listen(config.http_addr)?;
     info!(
         name = config.name, store = %store.id(), boots = store.boots(),
-        address = config.advertise_addr, "node starts"
+        address = config.advertise_addr, "starting node"
     );
 
     let (stop, stopped) = watch::channel(false);
@@ -147,7 +148,7 @@ async fn serve(
     let metrics = Arc::new(RequestMetrics::new());
     let node_key = Arc::new(NodeKey::from_seed(&store.node_key().0));
     let peers = open_peers(&config, &store, node_key.clone())?;
-    // One instance for both listeners: a node signs in one place.
+    // Both listeners share one instance, so that the node has only one signing path.
     let api = Api::new(slot.clone(), peers.clone(), &metrics)
         .with_settings(&config.written)
         .with_access(clients::was_closed(&store)?.unwrap_or_default());
@@ -163,7 +164,7 @@ async fn serve(
         established = bootstrap::establish(&peers, &settings) => established?,
         ended = listener_ended(&mut server, &mut http) => return Err(ended),
         () = signals.received() => {
-            info!("stopped before a cluster was found");
+            info!("stopped before joining a cluster");
             return Ok(());
         }
     };
@@ -176,11 +177,11 @@ async fn serve(
     // The operators' guide looks for `raft` in the log to see whether the cluster has formed.
     info!(
         cluster = %established.identity.cluster, node = established.identity.node.0,
-        "node serves; Raft runs in all its shards"
+        "node is serving; Raft is running for all local shards"
     );
     let ending = until_it_ends(&mut signals, &peers, (&mut server, &mut http)).await;
     if ending.is_ok() {
-        info!("node stops");
+        info!("stopping node");
         slot.enter(Stage::Draining);
         leave(&running.context).await;
     }
@@ -200,7 +201,7 @@ async fn serve(
     ending
 }
 
-/// Waits until the node is asked to stop. Errors: it cannot go on.
+/// Waits for a stop signal. Errors if the node fails first.
 async fn until_it_ends<G, H>(
     signals: &mut StopSignals,
     peers: &PeerState,
@@ -213,20 +214,20 @@ async fn until_it_ends<G, H>(
     }
 }
 
-/// Ends the process if it hangs from now on. Whoever supervises it may wait for an hour before that, for the sake of
-/// [`wait_to_leave`].
+/// Aborts the process if the rest of the shutdown hangs. The supervisor may allow an hour before it kills the process,
+/// to leave time for [`wait_to_leave`].
 fn limit_stop() {
     let limited = end_within(STOP_TIME_MAX, || {
-        error!(seconds = STOP_TIME_MAX.as_secs(), "the node does not stop by itself; it is ended");
+        error!(seconds = STOP_TIME_MAX.as_secs(), "graceful shutdown timed out; aborting");
         log_output::flush();
         std::process::abort()
     });
     if let Err(error) = limited {
-        warn!(%error, "the stop has no time limit");
+        warn!(%error, "failed to start the shutdown watchdog");
     }
 }
 
-/// Waits until a listener ends, which only a fault can cause before the node stops.
+/// Waits until a listener exits, which before shutdown is always a failure.
 async fn listener_ended<G, H>(grpc: &mut JoinHandle<G>, http: &mut JoinHandle<H>) -> NodeError {
     tokio::select! {
         _ = grpc => NodeError::ListenerEnded { listener: "gRPC" },
@@ -234,14 +235,14 @@ async fn listener_ended<G, H>(grpc: &mut JoinHandle<G>, http: &mut JoinHandle<H>
     }
 }
 
-/// Waits for the end of a listener. One that was already seen to end must not be polled again.
+/// Waits for a listener to exit. A handle that has already completed must not be polled again.
 async fn drained<T>(listener: JoinHandle<T>) {
     if !listener.is_finished() {
         let _ = listener.await;
     }
 }
 
-/// Accepts probes and monitors, which must get through whatever clients do.
+/// Accepts connections for health probes and monitoring, which must succeed under any client load.
 fn accept_http(
     listener: TcpListener,
     descriptors: Descriptors,
@@ -251,7 +252,7 @@ fn accept_http(
     Acceptor::new(listener, connections, Handshake::Http1)
 }
 
-/// Reads this node's standing in the cluster.
+/// Loads this node's membership state.
 fn open_peers(
     config: &Config,
     store: &Arc<Store>,
@@ -260,7 +261,7 @@ fn open_peers(
     let secret = config.join_secret_file.as_deref().map(JoinSecret::read).transpose()?;
     if secret.is_none() {
         warn!(
-            "anybody who reaches this node may join the cluster; LEDGER_JOIN_SECRET_FILE closes it"
+            "no join secret is set, so any host may join the cluster; set LEDGER_JOIN_SECRET_FILE"
         );
     }
     let local = LocalNode {
@@ -276,34 +277,35 @@ fn open_peers(
     Ok(PeerState::open(store.clone(), local).map_err(BootstrapError::from)?)
 }
 
-/// Accepts no more requests, hands over the leaders, and waits until the node may end.
+/// Stops accepting requests, transfers leadership, and waits until the node may exit.
 async fn leave(context: &NodeContext) {
     context.draining.store(true, Ordering::Relaxed);
     context.reporter.stop();
     drain_leadership(&context.shards, TRANSFER_TIME_MAX, |_| true).await;
-    // A follower learns from the next heartbeat that its last entries are committed. Without it, a shard that is not used
-    // after the next start would stay behind here.
+    // A follower learns from the next heartbeat that its last entries are committed. Without it, the local replica of a
+    // shard that is idle after the restart would stay behind.
     tokio::time::sleep(COMMIT_NEWS_TIME).await;
     wait_to_leave(context).await;
 }
 
-/// Keeps the node's votes until no shard needs them, within the configured time. It serves no clients meanwhile.
+/// Keeps voting until no shard needs this node for its quorum, up to the configured timeout. No clients are served
+/// meanwhile.
 async fn wait_to_leave(context: &NodeContext) {
     let time_max = context.config.stop_wait;
     if time_max.is_zero() {
         return;
     }
-    // Shards that prefer this node would hand their leadership back within seconds.
+    // Otherwise, shards that prefer this node would transfer leadership back within seconds.
     context.eligibility.step_down();
-    info!(seconds_max = time_max.as_secs(), "the node stays until no shard needs it");
+    info!(seconds_max = time_max.as_secs(), "delaying shutdown until no shard needs this node for its quorum");
     match tokio::time::timeout(time_max, context.reporter.leave_granted()).await {
-        Ok(()) => info!("no shard needs this node any more"),
-        Err(_) => warn!("the node stops although shards may lose their majority by that"),
+        Ok(()) => info!("no shard needs this node for its quorum any more"),
+        Err(_) => warn!("timed out waiting for a safe shutdown; shards may lose their quorum"),
     }
 }
 
 fn listen(address: std::net::SocketAddr) -> Result<TcpListener, NodeError> {
-    let failed = |source| NodeError::Io { what: format!("cannot listen on {address}"), source };
+    let failed = |source| NodeError::Io { what: format!("failed to listen on {address}"), source };
     let listener = StdListener::bind(address).map_err(failed)?;
     listener.set_nonblocking(true).map_err(failed)?;
     TcpListener::from_std(listener).map_err(failed)
@@ -318,7 +320,7 @@ fn peer_source(config: &Config) -> PeerSource {
 }
 
 async fn until(mut stopped: watch::Receiver<bool>) {
-    // An error means that the sender is gone, which also means stop.
+    // An error means that the sender was dropped, which also means stop.
     let _ = stopped.wait_for(|stopped| *stopped).await;
 }
 
@@ -327,7 +329,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_listener_that_ends_is_noticed_and_not_waited_for_again() {
+    async fn listener_exit_is_detected_and_not_awaited_twice() {
         let mut grpc = tokio::spawn(async {});
         let mut http = tokio::spawn(std::future::pending::<()>());
         let ended = listener_ended(&mut grpc, &mut http).await;

@@ -1,7 +1,7 @@
-//! Standard output and standard error of the programs `ledger` and `ledger-cli`.
+//! Standard output and standard error of the `ledger` and `ledger-cli` binaries.
 //!
-//! Owns both streams: clippy forbids `println!` and similar macros, so all output is made printable here. Must never
-//! panic because the output is closed.
+//! Clippy forbids `println!` and similar macros, so all output passes through this module, which escapes unprintable
+//! characters and never panics on a closed pipe.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -12,7 +12,7 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue};
 use ledger_types::{printable, printable_json};
 
-/// Exit code that shells report for a program killed by SIGPIPE: 128 plus the signal's number.
+/// Exit code that shells report for a process killed by SIGPIPE: 128 plus the signal number.
 pub(crate) const PIPE_CLOSED: u8 = 141;
 /// Exit code if the output could not be written.
 const NOT_WRITTEN: i32 = 1;
@@ -31,7 +31,7 @@ pub(crate) fn json(text: &str) {
     write(format!("{}\n", printable_json(text)).as_bytes());
 }
 
-/// Writes part of the output unchanged. If the pipe is closed, as with `| head`, the program ends as others do.
+/// Writes raw bytes to the output. If the pipe is closed, as with `| head`, exits as if killed by SIGPIPE.
 pub(crate) fn write(bytes: &[u8]) {
     if STDOUT_CARRIES_DATA.load(Ordering::Relaxed) {
         // As in `complain`.
@@ -43,7 +43,7 @@ pub(crate) fn write(bytes: &[u8]) {
     if error.kind() == ErrorKind::BrokenPipe {
         std::process::exit(PIPE_CLOSED.into());
     }
-    complain(format_args!("cannot write to standard output: {error}"));
+    complain(format_args!("failed to write to standard output: {error}"));
     std::process::exit(NOT_WRITTEN);
 }
 

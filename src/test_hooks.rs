@@ -1,8 +1,8 @@
-//! Test hooks for real processes. Compiled only with the feature `failpoints`; other builds reject these variables like
-//! any unknown setting.
+//! Test hooks for real processes, set through environment variables: address redirection, fail points, a simulated
+//! feature level, and shorter timeouts.
 //!
-//! Owns the variables: addresses to dial instead of advertised ones, the file of fail points, the simulated feature
-//! level, the speed of the planner, and when a silent store is gone. Must never be reachable in a release build.
+//! They are compiled only with the `failpoints` feature, which release builds must not enable. Other builds treat these
+//! variables like any unknown setting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -18,10 +18,10 @@ pub const POINTS_VARIABLE: &str = "LEDGER_TEST_POINTS";
 /// The highest feature level that the node claims to support, to simulate an earlier or later build. Entries of a
 /// simulated later level are applied by the rules of this build.
 pub const FEATURE_LEVEL_VARIABLE: &str = "LEDGER_TEST_FEATURE_LEVEL";
-/// How many times as fast the time passes by which replicas are placed: reports come as much more often, and minutes of
-/// rest are over in seconds.
+/// Speed-up factor of the planner's clock. Reports are sent that much more often, and cooldowns of minutes pass in
+/// seconds.
 pub const PLANNER_SPEED_VARIABLE: &str = "LEDGER_TEST_PLANNER_SPEED";
-/// For how many seconds a store must be silent before another one may take its name, or its shards may go on without it.
+/// Seconds that a store must be unresponsive before another may take its name, or its shards may recover without it.
 pub const SILENCE_VARIABLE: &str = "LEDGER_TEST_SILENCE_S";
 /// Suffix of the file that confirms that the current content is in effect.
 pub const SEEN_SUFFIX: &str = ".seen";
@@ -44,13 +44,13 @@ pub(crate) fn feature_level() -> Option<u16> {
     *LEVEL.get_or_init(|| number(FEATURE_LEVEL_VARIABLE))
 }
 
-/// How much faster the planner's time passes, if a test sets it.
+/// The speed-up factor of the planner's clock, if a test sets it.
 pub(crate) fn planner_speed() -> Option<u32> {
     static SPEED: OnceLock<Option<u32>> = OnceLock::new();
     *SPEED.get_or_init(|| number(PLANNER_SPEED_VARIABLE))
 }
 
-/// How long a store must be silent to be gone, if a test sets it.
+/// How long a store must be unresponsive to count as lost, if a test sets it.
 pub(crate) fn silence() -> Option<Duration> {
     static SECONDS: OnceLock<Option<u64>> = OnceLock::new();
     SECONDS.get_or_init(|| number(SILENCE_VARIABLE)).map(Duration::from_secs)
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn points_follow_their_file() {
+    fn fail_points_follow_their_file() {
         let folder = tempfile::tempdir().expect("a directory");
         let file = folder.path().join("points");
         let seen = folder.path().join("points.seen");
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_without_a_pair_is_dialled_itself() {
+    fn unmapped_address_is_dialled_directly() {
         assert_eq!(dialled("127.0.0.1:1"), "127.0.0.1:1");
     }
 }

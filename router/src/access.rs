@@ -1,6 +1,7 @@
-//! Who may do what, as this node's copy of the metadata says.
+//! Role-based access control, evaluated against the node's cached metadata.
 //!
-//! Owns the rule by which grants count. Must never let anybody in whom it does not know.
+//! With authorization enabled, access is denied by default: an identity needs an unexpired grant whose role has the
+//! permission and whose scope covers the request.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use ledger_proof::system_entity::{GrantEntity, grant_prefix};
 use ledger_types::access::{AccessScope, LOCAL_IDENTITY, PLAINTEXT_IDENTITY, Permission};
 use ledger_types::{NamespaceId, VaultRef};
 
-/// Somebody who makes requests.
+/// The principal that makes a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
     name: String,
@@ -22,17 +23,17 @@ impl Identity {
         Identity { grants: grant_prefix(&name), name }
     }
 
-    /// Everybody who comes without a certificate.
+    /// The shared identity of all clients without a certificate.
     pub fn plaintext() -> Identity {
         Identity::new(PLAINTEXT_IDENTITY)
     }
 
-    /// Whoever may use the node's own socket, and so may do everything.
+    /// The identity of clients on the node's admin socket. It has every permission.
     pub fn local() -> Identity {
         Identity::new(LOCAL_IDENTITY)
     }
 
-    /// Its name.
+    /// Name of the identity, such as `cert:engine`.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -51,12 +52,12 @@ pub struct AccessTable {
 }
 
 impl AccessTable {
-    /// True if only grants count. Otherwise everybody may do everything.
+    /// True if authorization is enabled. Otherwise every request is allowed.
     pub fn is_closed(&self) -> bool {
         self.is_closed
     }
 
-    /// All grants, those of an identity together.
+    /// All grants, grouped by identity.
     pub fn grants(&self) -> impl Iterator<Item = &GrantEntity> {
         self.grants.values()
     }
@@ -68,7 +69,7 @@ impl AccessTable {
         from.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, grant)| grant)
     }
 
-    /// True if the identity has the permission for what a request names.
+    /// True if the identity has the permission in this scope at `now_s` (Unix seconds), or authorization is disabled.
     pub fn permits(
         &self,
         identity: &Identity,
@@ -80,7 +81,7 @@ impl AccessTable {
         is_free || self.grants_permit(identity, permission, scope, now_s)
     }
 
-    /// The same if the cluster were closed.
+    /// Like `permits`, but evaluated as if authorization were enabled.
     pub fn grants_permit(
         &self,
         identity: &Identity,
@@ -96,14 +97,14 @@ impl AccessTable {
         identity.is_local() || self.grants_of(identity).any(gives)
     }
 
-    /// True if the identity has the permission for at least something.
+    /// True if the identity has the permission in at least one scope.
     pub fn permits_somewhere(
         &self,
         identity: &Identity,
         permission: Permission,
         now_s: u64,
     ) -> bool {
-        // What verifies answers is in the metadata, and for everybody with a role.
+        // The metadata that is needed to verify responses is readable by every identity with a role.
         let everywhere = [AccessScope::Cluster, AccessScope::Vault(VaultRef::SYSTEM)];
         let scopes = everywhere.into_iter().chain(self.grants_of(identity).map(|one| one.scope));
         scopes.into_iter().any(|scope| self.permits(identity, permission, scope, now_s))
@@ -115,7 +116,8 @@ impl AccessTable {
             .any(|grant| grant.is_valid(now_s) && grant.scope.namespace() == Some(namespace))
     }
 
-    /// True if the identity lost something since it was checked against `earlier`: its open streams must not go on.
+    /// True if the identity has lost a grant since it was checked against `earlier`, so its open streams must be
+    /// closed.
     pub fn has_less(
         &self,
         identity: &Identity,
@@ -133,7 +135,7 @@ impl AccessTable {
         !earlier.is_closed || !had.all(stays)
     }
 
-    /// When the next grant ends, Unix seconds.
+    /// The earliest future expiry of a grant, in Unix seconds.
     pub fn next_end_s(&self, now_s: u64) -> Option<u64> {
         self.grants().map(|grant| grant.expires_at_s).filter(|end_s| *end_s > now_s).min()
     }
@@ -150,8 +152,8 @@ impl AccessTable {
     }
 }
 
-/// What a request about the metadata needs. Verifying clients read there which node votes for a vault; all else names
-/// every organization.
+/// Maps a request on `_system` to the permission that it needs. Any role may read what verification needs, such as the
+/// voters of a vault. Other reads need `Inspect`, because they reveal every tenant.
 fn of_metadata(permission: Permission, scope: AccessScope) -> (Permission, AccessScope) {
     match (permission, scope.namespace()) {
         (Permission::Verify, Some(namespace)) if namespace == VaultRef::SYSTEM.namespace => {
@@ -190,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_cluster_lets_everybody_do_everything() {
+    fn access_allows_everything_when_authorization_is_disabled() {
         let table = AccessTable::default();
         let plain = Identity::plaintext();
         assert!(table.permits(&plain, Permission::Administer, AccessScope::Cluster, NOW_S));
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_one_asks_for_a_grant_that_covers_the_request() {
+    fn access_requires_grant_that_covers_request() {
         let engine = Identity::new("cert:engine");
         let table = table(&[
             ("cert:engine", Role::Writer, vault(3, 7), 0),
@@ -221,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn of_the_metadata_only_what_verifies_is_for_everybody_with_a_role() {
+    fn access_to_metadata_is_limited_to_verification_for_ordinary_roles() {
         let table = table(&[
             ("cert:reader", Role::Reader, AccessScope::Cluster, 0),
             ("cert:engine", Role::Writer, vault(3, 7), 0),
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_end_for_those_who_lost_something() {
+    fn has_less_detects_revoked_and_weakened_grants() {
         let (engine, other) = (Identity::new("cert:engine"), Identity::new("cert:other"));
         let open = AccessTable::default();
         let one = table(&[("cert:engine", Role::Writer, vault(3, 7), 0)]);
@@ -275,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_that_ends_is_something_lost() {
+    fn has_less_detects_expired_grant() {
         let engine = Identity::new("cert:engine");
         let table = table(&[("cert:engine", Role::Writer, vault(3, 7), NOW_S + 5)]);
         assert_eq!((table.next_end_s(NOW_S), table.next_end_s(NOW_S + 5)), (Some(NOW_S + 5), None));

@@ -1,9 +1,9 @@
-//! What this node knows of the cluster, and where a request goes by it: it is served here, or forwarded to another
-//! node.
+//! Metadata cache, leader hints and the routing decision: serve a request locally, or forward it to another node.
 //!
-//! Owns the copy of the metadata (nodes, shards, namespaces and vaults, at one revision), the hints about leaders, the
-//! order in which namespace, vault, shard and leader are checked, and the rule that a request is forwarded at most
-//! once. Must never wait or retry: it decides from what is known now. Must never guess: a vault that is merely not
+//! The cache holds nodes, shards, namespaces and vaults at one revision of `_system`. Routing resolves namespace,
+//! vault, shard and leader in that order, and forwards a request at most once. It never waits or retries; the caller
+//! does. A cache miss is never reported as an absent vault, and leader hints are ordered by Raft term, so a stale hint
+//! cannot replace a newer one.
 //! cached is not called absent, and an older report of a leader never replaces a newer one; Raft terms order them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,10 +32,11 @@ pub use updates::{Delta, DirectoryError, EntityChange};
 mod tests;
 mod updates;
 
-/// How long a node that was away waits for others before it goes on with what it knew.
+/// How long a restarted node waits to catch up with `_system` before it falls back to its last known authorization
+/// mode.
 const SETTLING_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Which vaults a directory holds.
+/// Which vaults the metadata cache holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VaultScope {
     /// All of them: for voters of `_system`, which see every change anyway.
@@ -44,14 +45,14 @@ pub enum VaultScope {
     Cached(NonZeroUsize),
 }
 
-/// What a directory knows about a vault.
+/// Result of looking up a vault in the metadata cache.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VaultLookup {
-    /// The vault's entity, as of this directory's revision or of an earlier lookup.
+    /// The vault's entity, as of the cache's revision or of an earlier lookup.
     Known(VaultEntity),
-    /// There is no such vault at this directory's revision.
+    /// The vault does not exist at the cache's revision.
     Absent,
-    /// Not known here: a voter of `_system` must be asked.
+    /// Cache miss: the vault must be looked up on a voter of `_system`.
     NotCached,
 }
 
@@ -60,9 +61,9 @@ pub enum VaultLookup {
 pub struct Directory {
     tables: RwLock<Tables>,
     vaults: Mutex<VaultTable>,
-    /// Not everybody may do everything, as far as is known.
+    /// True if authorization is enabled, according to the latest known state.
     is_closed: AtomicBool,
-    /// False while the cluster may have been closed behind this node's back.
+    /// False while authorization may have been enabled during this node's downtime.
     is_settled: AtomicBool,
     created: Instant,
 }
@@ -85,7 +86,7 @@ struct Tables {
 }
 
 impl Directory {
-    /// An empty directory at revision 0, the genesis of `_system`.
+    /// Creates an empty cache at revision 0, the genesis of `_system`.
     pub fn new(vaults: VaultScope) -> Directory {
         Directory {
             tables: RwLock::new(Tables::default()),
@@ -106,34 +107,35 @@ impl Directory {
         self.tables.read().revision
     }
 
-    /// Has the cluster count as closed until there is any content.
+    /// Treats authorization as enabled until metadata is loaded.
     pub fn expect_closed(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
     }
 
-    /// For a node that was away: the cluster may have been closed meanwhile. It counts as closed until
-    /// [`settle`](Self::settle), but for 10 s at most: a node that is cut off goes on with what it knew.
+    /// Marks the cache as possibly stale after a restart. Authorization counts as enabled until
+    /// [`settle`](Self::settle) is called, but for at most 10 s, so that a partitioned node resumes with its last known
+    /// mode.
     pub fn expect_changes(&self) {
         self.is_settled.store(false, Ordering::Relaxed);
     }
 
-    /// Notes that the content has everything that `_system` had decided when the node came back.
+    /// Records that the cache includes everything that `_system` had committed when the node restarted.
     pub fn settle(&self) {
         self.is_settled.store(true, Ordering::Release);
     }
 
-    /// True unless the cluster may have been closed while this node was away.
+    /// True unless authorization may have been enabled during this node's downtime.
     pub fn is_settled(&self) -> bool {
         self.is_settled.load(Ordering::Acquire) || self.created.elapsed() > SETTLING_TIME_MAX
     }
 
-    /// True if everybody may do everything. Costs next to nothing: each request asks.
+    /// True if authorization is disabled. Lock-free, because every request calls it.
     pub fn is_open(&self) -> bool {
-        // In this order: what `settle` confirms was noted before it.
+        // The order matters: the acquire load makes the mode that was stored before `settle` visible.
         self.is_settled() && !self.is_closed.load(Ordering::Relaxed)
     }
 
-    /// Who may do what; `None` until there is any content.
+    /// The access control table; `None` until metadata is loaded.
     pub fn access(&self) -> Option<Arc<AccessTable>> {
         let tables = self.tables.read();
         tables.cluster.is_some().then(|| tables.access.clone())
@@ -149,14 +151,14 @@ impl Directory {
         self.tables.read().bundles.last_key_value().map(|(_, bundle)| bundle.clone())
     }
 
-    /// The first trust bundle for the log that `_system` has now. No earlier one vouches for it.
+    /// The first trust bundle of the current log epoch of `_system`. No earlier bundle links to it.
     pub fn first_bundle(&self) -> Option<Arc<TrustBundle>> {
         let tables = self.tables.read();
         let (_, newest) = tables.bundles.last_key_value()?;
         tables.bundles.values().find(|one| one.system_log_epoch == newest.system_log_epoch).cloned()
     }
 
-    /// A node by its number.
+    /// Looks up a node by ID.
     pub fn node(&self, id: NodeId) -> Option<Arc<NodeEntity>> {
         self.tables.read().nodes.get(&id).cloned()
     }
@@ -174,7 +176,7 @@ impl Directory {
         self.tables.read().nodes.values().find(|node| node.store_id == store).cloned()
     }
 
-    /// Every node, by number.
+    /// All nodes, sorted by ID.
     pub fn nodes(&self) -> Vec<Arc<NodeEntity>> {
         self.tables.read().nodes.values().cloned().collect()
     }
@@ -262,27 +264,27 @@ impl Directory {
         Some(page.take_while(of_namespace).take(limit).cloned().collect())
     }
 
-    /// The vaults that have no first block yet.
+    /// The vaults whose creation or deletion is still pending in their shard.
     pub fn pending(&self) -> Vec<VaultRef> {
         self.tables.read().pending.iter().copied().collect()
     }
 
-    /// The bytes of the record that the shard is to give vaults to another one, while there is one.
+    /// The encoded record of the vault move out of this shard, if one is in progress.
     pub fn hand_over(&self, shard: ShardId) -> Option<Vec<u8>> {
         self.tables.read().hand_overs.get(&shard).cloned()
     }
 
-    /// The bytes of every such record.
+    /// The encoded records of all vault moves in progress.
     pub fn hand_overs(&self) -> Vec<Vec<u8>> {
         self.tables.read().hand_overs.values().cloned().collect()
     }
 
-    /// The bytes of the entity with the shard's number of vaults.
+    /// The encoded entity that holds the shard's vault count.
     pub fn shard_vaults(&self, shard: ShardId) -> Option<Vec<u8>> {
         self.tables.read().shard_vaults.get(&shard).cloned()
     }
 
-    /// The shards that go on with one replica, until each of their vaults has its new log epoch.
+    /// The quorum recoveries in progress. A recovery ends once every vault of its shard has the new log epoch.
     pub fn recoveries(&self) -> Vec<RecoveryEntity> {
         self.tables.read().recoveries.values().copied().collect()
     }
@@ -317,13 +319,13 @@ pub enum Reach {
 /// The properties of a request that matter for routing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RouteRequest {
-    /// The vault it is for; [`VaultRef::SYSTEM`] for metadata changes.
+    /// The target vault; [`VaultRef::SYSTEM`] for metadata changes.
     pub vault: VaultRef,
     /// Which replicas can serve it.
     pub reach: Reach,
-    /// The node that decides.
+    /// The node that routes the request.
     pub local: NodeId,
-    /// True if another node forwarded it here: then it is not forwarded again.
+    /// True if another node forwarded the request, which must not be forwarded again.
     pub forwarded: bool,
     /// How many nodes were tried without success: when no leader is known, each attempt picks another voter.
     pub attempt: u32,
@@ -338,23 +340,23 @@ pub struct Target {
     pub address: String,
 }
 
-/// Where a request goes.
+/// The routing decision for a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum Route {
-    /// This node serves it.
+    /// Serve the request locally.
     Local {
         shard: ShardId,
         /// The owner epoch to use for the proposal or read.
         owner_epoch: OwnerEpoch,
     },
-    /// Another node serves it, or knows which one does.
+    /// Forward the request to a node that serves it or returns a leader hint.
     Forward { target: Target, shard: ShardId },
     /// The vault must be looked up on a voter of `_system` first; then decide again.
     Lookup { vault: VaultRef },
 }
 
-/// Why there is no route.
+/// Why a request cannot be routed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum RouteError {
@@ -376,7 +378,7 @@ pub enum RouteError {
         shard: ShardId,
     },
     /// The shard is missing from this node's metadata, which is stale. Transient.
-    #[error("shard {shard} is not known here yet")]
+    #[error("shard {shard} is not in the local metadata yet")]
     UnknownShard { shard: ShardId },
     /// This node has a replica of the shard but knows no leader. Transient.
     #[error("shard {shard} has no leader at the moment")]
@@ -392,7 +394,7 @@ pub enum RouteError {
     #[error("this node has no replica of shard {shard}")]
     NoReplica { shard: ShardId },
     /// The node that should serve the request is missing from this node's metadata. Transient.
-    #[error("node {node} is not known here yet")]
+    #[error("node {node} is not in the local metadata yet")]
     UnknownNode { node: NodeId },
 }
 
@@ -461,7 +463,7 @@ fn owner(
     }
 }
 
-/// A voter to ask when no leader is known here: it serves the request or returns a hint.
+/// Picks a voter to try when the leader is unknown. The voter serves the request or returns a leader hint.
 fn guess(entity: &Arc<ShardEntity>, request: &RouteRequest) -> Result<NodeId, RouteError> {
     let choice = nth_choice(entity.id, &voters_of(entity), request.attempt);
     choice.map(|voter| voter.node).ok_or(RouteError::NoLeader { shard: entity.id })
@@ -472,7 +474,7 @@ fn target(directory: &Directory, node: NodeId) -> Result<Target, RouteError> {
     Ok(Target { node, address: entity.address.clone() })
 }
 
-/// The last report about a shard's leader.
+/// The last known leader of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaderHint {
     /// The Raft term of the report.
@@ -481,7 +483,7 @@ pub struct LeaderHint {
     pub leader: Option<NodeId>,
 }
 
-/// Leader hints of all shards that this node has heard of. Shared by reference between threads.
+/// Thread-safe cache of the last known leader of each shard.
 #[derive(Debug, Default)]
 pub struct LeaderHints {
     hints: RwLock<BTreeMap<ShardId, LeaderHint>>,
@@ -509,13 +511,13 @@ impl LeaderHints {
         changed
     }
 
-    /// How often something new was learned. Whoever waits for news compares this instead of all hints.
+    /// Counts hint updates, so that a waiter can detect a change without comparing all hints.
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
 
-    /// Records that `node` did not answer as the leader of `shard`, unless another leader was reported in the meantime.
-    /// A new report, in the same term or a later one, restores it.
+    /// Drops the hint for `shard` after `node` failed to respond as its leader, unless the hint already names another
+    /// node. A new report in the same or a later term restores it.
     pub fn suspect(&self, shard: ShardId, node: NodeId) {
         if let Some(hint) = self.hints.write().get_mut(&shard)
             && hint.leader == Some(node)

@@ -1,9 +1,8 @@
-//! Where requests go: cached cluster metadata, the routing decision and leader placement.
+//! Request routing and replica placement: the metadata cache, leader hints, access control and the placement planner.
 //!
-//! Owns the typed view of the metadata entities, leader hints and placement arithmetic. Must never do I/O, wait, read a
-//! clock or change anything outside its own memory. Its data may be stale: safety comes from the owner check when a
-//! command is proposed and applied, never from a route. Who may do what is decided by this copy alone, so a role that was
-//! taken away counts until the node hears of it.
+//! The crate does no I/O and never waits. Its metadata may be stale, so safety never depends on a route: shards check
+//! vault ownership when a command is proposed and applied. Authorization does rely on the cache alone, so a revoked
+//! role stays in effect on a node until the revocation reaches it.
 
 mod access;
 mod directory;

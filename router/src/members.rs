@@ -1,8 +1,8 @@
-//! Shard membership: pure functions from the observed state to the next step.
+//! Shard membership changes, as pure functions from the observed state to the next step.
 //!
-//! Owns the plan that moves the replicas of a removed node to its replacement, and the order of steps by which a shard
-//! reaches the membership in its entity. Must never execute anything, nor depend on anything but its arguments: each
-//! step is computed from scratch, so any leader can continue where another stopped.
+//! A change follows the Raft dissertation (Ongaro, 2014, chapter 4): new replicas join as learners, catch up, and
+//! become voters through joint consensus. Each step is computed from scratch and executed by the caller, so any leader
+//! can resume a change. The module also plans the replacement of a removed node's replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use ledger_types::{NodeId, ReplicaId, ShardId};
 #[cfg(test)]
 pub(crate) mod tests;
 
-/// Most shards that may add a replica to one node at the same time: each copies the shard's whole state.
+/// Maximum number of replicas that are added to one node concurrently. Each one copies a shard's whole state.
 pub const CHANGES_PER_NODE_MAX: usize = 4;
-/// How many entries a learner may lag when it becomes a voter: as many as a leader sends in a moment.
+/// Maximum lag, in log entries, at which a learner counts as caught up. A leader sends this many almost instantly.
 pub const CATCH_UP_ENTRIES_MAX: u64 = 256;
 
-/// Replace a shard's replica with one on another node.
+/// A planned replacement of a shard's replica with one on another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Replacement {
     /// The shard.
     pub shard: ShardId,
-    /// The epoch of its entity that this follows from.
+    /// The epoch of the shard entity that the replacement was planned for.
     pub epoch: u64,
     /// The replica to remove.
     pub old: ReplicaId,
@@ -77,9 +77,9 @@ pub struct Progress {
     pub replica_id: ReplicaId,
     /// Last index known to be durable there.
     pub matched: u64,
-    /// The leader heard from it recently.
+    /// True if the leader received a message from the member recently.
     pub is_active: bool,
-    /// A snapshot is being sent to it.
+    /// True while a snapshot is being sent to the member.
     pub awaits_snapshot: bool,
 }
 
@@ -94,9 +94,9 @@ pub struct ShardView {
     pub voters_outgoing: Vec<ReplicaId>,
     /// Learners, including those that still vote in the outgoing half of a joint configuration.
     pub learners: Vec<ReplicaId>,
-    /// The epoch of the shard's entity that the configuration follows, noted in the shard's log.
+    /// The shard entity epoch that the configuration follows, as recorded in the shard's log.
     pub epoch: u64,
-    /// The configuration survives a crash of all nodes.
+    /// True if the configuration would survive a crash of all nodes.
     pub is_conf_durable: bool,
     /// First index in the leader's log, which may be truncated.
     pub first_index: u64,
@@ -109,11 +109,11 @@ pub struct ShardView {
 /// The next membership step for a shard's leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Note in the shard's log that the shard follows the entity's epoch from now on.
+    /// Record in the shard's log that the shard follows the entity's epoch from now on.
     Follow,
     /// Add this replica as a learner.
     AddLearner(ReplicaId, NodeId),
-    /// Remove this replica, which has no vote.
+    /// Remove this learner.
     RemoveLearner(ReplicaId),
     /// Store the proof of the trust bundle with the new voters, while the old ones still vote.
     StoreLink,
@@ -132,15 +132,15 @@ pub enum Step {
     Finish,
 }
 
-/// Decides the shard's next step towards the voters in its entity. `None` if there is nothing to do or something to
-/// wait for. `is_link_stored` matters for `_system` only.
+/// Decides the shard's next step towards the voters in its entity. Returns `None` if there is nothing to do or the
+/// shard must wait. `is_link_stored` matters only for `_system`.
 ///
-/// Any leader may hold any earlier copy of the entity. So it notes the epoch of its copy in the shard's log before it
-/// changes anything, and no later leader follows a lower one: otherwise one that has not heard of a removal would bring the
-/// removed replica back.
+/// A leader's copy of the entity may be arbitrarily stale. The leader therefore records the epoch of its copy in the
+/// shard's log before it changes anything, and no later leader follows a lower epoch. Without this fencing, a leader
+/// that missed a removal would add the removed replica again.
 ///
-/// Voters come and go only by the joint configuration that gives every replica of the entity's new set a vote, and it is
-/// entered only once each newcomer has caught up and most of the new voters answer. There is no way back out of it.
+/// Voters change only through a joint configuration whose incoming set is the entity's whole new set. It is entered
+/// only after every learner has caught up and a quorum of the new voters is responsive. It is never rolled back.
 pub fn next_step(entity: &ShardEntity, view: &ShardView, is_link_stored: bool) -> Option<Step> {
     if !view.voters_outgoing.is_empty() {
         let leaves = !view.voters.contains(&view.leader);

@@ -1,7 +1,6 @@
-//! Which replicas may lead a shard, and in which order they are asked whether they do.
+//! Default leader placement: which replicas may lead a shard, and the order in which they are tried.
 //!
-//! Owns the order that every node finds by itself while no leader is known. Must never depend on anything but the shard's
-//! number and its voters.
+//! The order depends only on the shard ID and the voters, so all nodes compute the same one without coordination.
 
 use ledger_proof::system_entity::{ReplicaRole, ShardEntity, ShardReplica};
 use ledger_types::{NodeId, ReplicaId, ShardId};
@@ -24,8 +23,8 @@ pub fn voters_of(shard: &ShardEntity) -> Vec<Voter> {
     voters.map(|replica| Voter { node: replica.node, replica_id: replica.replica_id }).collect()
 }
 
-/// The voter to try after `attempt` others did not answer as leader; `None` without voters. They are ordered by node, and the
-/// shard's number says which is the first. So shards with consecutive numbers and the same voters get different leaders.
+/// The voter to try after `attempt` failed attempts to find the leader; `None` without voters. Voters are sorted by
+/// node ID and rotated by the shard ID, so consecutive shards with the same voters get different leaders.
 pub(crate) fn nth_choice(shard: ShardId, voters: &[Voter], attempt: u32) -> Option<Voter> {
     let count = u64::try_from(voters.len()).expect("a count fits 64 bits");
     if count == 0 {
@@ -61,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn only_voters_that_stay_may_lead() {
+    fn voters_of_excludes_learners_and_outgoing_voters() {
         let replica = |number, role, in_old_set, in_new_set| {
             let (node, replica_id) = (NodeId(number), ReplicaId(number));
             let is_added = role == ReplicaRole::Learner;

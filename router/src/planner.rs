@@ -1,14 +1,15 @@
-//! Which replicas and leaders should be where: the next steps, from the directory and what nodes report.
+//! Placement planner: computes replica moves, preferred leaders and shard splits from the metadata and node reports.
 //!
-//! Owns the order of what is done (lost replicas, numbers of voters, draining nodes, relocations, zones, bytes, writes,
-//! splits; leaders beside them) and when a difference is worth a step. Must never do I/O, read a clock, or remember
-//! anything: each plan is made anew, on the cluster as it will be when every change under way has ended.
+//! It has the role of the scheduler in the Placement Driver of `TiKV`. Stages run in order of priority: lost replicas,
+//! voter counts, draining nodes, relocations, zone spread, balancing by bytes, balancing by writes, and splits. Leaders
+//! are balanced independently. The planner is a pure, stateless function. It plans against the cluster as it will be
+//! after all changes in progress have completed.
 //!
-//! The node's `cluster::planner` runs it, on the leader of `_system` alone. A refused command needs no retry: the next
-//! plan is made on what the directory has then. A node keeps the last answer to its reports, also while `_system` has no
+//! The node's `cluster::planner` runs it, on the leader of `_system` only. A rejected command needs no retry, because
+//! the next plan starts from the current metadata. Nodes keep their last leader preferences while `_system` has no
 //! leader.
 //!
-//! Only one planner may be in use at a time: two with different views would move replicas back and forth.
+//! Only one planner may be active at a time: two with different views would move replicas back and forth.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,59 +53,60 @@ use splits::find_split;
 
 /// Largest replication factor.
 pub const REPLICATION_FACTOR_MAX: usize = 7;
-/// Most obstacles that a plan lists. One broken zone can be in the way of every shard.
+/// Maximum number of blockers that a plan lists. One failed zone can block every shard.
 const OBSTACLES_MAX: usize = 64;
 
-/// What is the same for every plan.
+/// Settings of the planner.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PlannerSettings {
-    /// Replicas of each data shard, if there are as many nodes.
+    /// Target number of replicas per data shard, if there are enough nodes.
     pub replication_factor: usize,
     /// How many voters must sign.
     pub threshold: Threshold,
-    /// The newest rules for log entries that are in use. A node that does not know them is given nothing.
+    /// The cluster's feature level. Nodes that do not support it get no replicas or leaders.
     pub feature_level: u32,
-    /// For how long a node must be silent, or a replica stuck, before it is replaced: `LEDGER_NODE_LOST_S`.
+    /// How long a node must be unresponsive, or a replica stuck, before it is replaced: `LEDGER_NODE_LOST_S`.
     pub node_lost_after: Duration,
-    /// Nodes that an operator has given up. However many they are, they are replaced after the same silence.
+    /// Nodes that an operator has declared lost. They are replaced after the same timeout, however many there are.
     pub confirmed_lost: BTreeSet<NodeId>,
-    /// From how many writes a second on a hot shard is split; `None` for never: `LEDGER_SPLIT_WRITES_PER_SECOND`.
+    /// Writes per second at which a hot shard is split; `None` disables splits: `LEDGER_SPLIT_WRITES_PER_SECOND`.
     pub split_writes: Option<u64>,
 }
 
-/// The cluster as the directory's leader sees it.
+/// The planner's input: the cluster as the leader of `_system` sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterView<'a> {
-    /// The time, from the clock that the reports were received by.
+    /// The current time, on the clock that timestamps the reports.
     pub now: Duration,
-    /// All nodes, by number.
+    /// All nodes, sorted by ID.
     pub nodes: &'a [Arc<NodeEntity>],
-    /// All shards, by number.
+    /// All shards, sorted by ID.
     pub shards: &'a [Arc<ShardEntity>],
-    /// What the nodes report.
+    /// The latest node reports.
     pub reports: &'a ReportTable,
-    /// What is the same for every plan.
+    /// Settings of the planner.
     pub settings: &'a PlannerSettings,
-    /// Shards whose replicas belong on the nodes of another one, because vaults are on their way to other nodes by them.
+    /// The transit shards of relocations, each with the shard that it must be co-located with.
     pub neighbors: &'a BTreeMap<ShardId, Neighbor>,
 }
 
-/// Where the replicas of a shard belong by which vaults are on their way to other nodes.
+/// Co-location constraint of a transit shard, which carries vaults to other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Neighbor {
-    /// On the nodes of this shard.
+    /// The shard whose nodes must host the transit shard's replicas.
     pub shard: ShardId,
-    /// Bytes that the shard has at least. Reports come too seldom for one that has just got its vaults.
+    /// Lower bound for the transit shard's size in bytes. Reports are too infrequent for a shard that just got its
+    /// vaults.
     pub bytes: u64,
-    /// Its replicas stay where they are for now, even on nodes that are drained: not all of them have the vaults yet. Only
-    /// lost ones are replaced.
+    /// True while not all replicas have adopted the vaults. The replicas then stay in place, even on draining nodes,
+    /// and only lost ones are replaced.
     pub is_held: bool,
 }
 
-/// Why members are changed.
+/// The reason for a membership change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum PlanReason {
-    /// A new replica was lost before it had a vote.
+    /// An incoming replica was lost before it became a voter.
     LostIncoming,
     /// A replica is lost.
     LostReplica,
@@ -112,66 +114,68 @@ pub enum PlanReason {
     FewVoters,
     /// The shard has more voters than it should.
     ManyVoters,
-    /// A node is drained.
+    /// A node is draining.
     Drain,
-    /// Vaults are on their way to other nodes by this shard.
+    /// The shard is the transit shard of a relocation.
     Relocation,
     /// Voters share a zone.
     Zone,
-    /// Nodes differ in bytes.
+    /// Stored bytes are unbalanced between nodes.
     Bytes,
-    /// Nodes differ in writes.
+    /// Write load is unbalanced between nodes.
     Writes,
 }
 
-/// A change of a shard's voters, all of it at once.
+/// An atomic change of a shard's voters.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaChange {
     /// The shard.
     pub shard: ShardId,
-    /// The epoch of the shard's entity that the change is made for.
+    /// The epoch of the shard entity that the change was planned for.
     pub epoch: u64,
     /// Nodes that get a replica.
     pub add: Vec<NodeId>,
-    /// Voters that leave. In a dry run, those that came in the course of it have made-up replica IDs.
+    /// Voters to remove. In a dry run, voters that the run itself added have placeholder replica IDs.
     pub remove: Vec<Voter>,
-    /// Why.
+    /// The reason for the change.
     pub reason: PlanReason,
-    /// Bytes that each new replica is sent.
+    /// Bytes to copy to each new replica.
     pub bytes: u64,
 }
 
-/// The next steps.
+/// The planner's output.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
-    /// Changes of members, the most urgent first; each shard has one at most.
+    /// Membership changes, most urgent first, at most one per shard.
     pub changes: Vec<ReplicaChange>,
-    /// The voter that should lead each shard. Shards without a known leader have none: there the shard's number decides.
+    /// The preferred leader of each shard. Shards without a known leader have no entry and use the default placement.
     pub preferred: BTreeMap<ShardId, Voter>,
-    /// Why something that should be done is not; the first of them if there are many.
+    /// Why needed changes are blocked. Truncated if there are many.
     pub obstacles: Vec<PlanRefusal>,
-    /// The hot shard that is to give vaults with about half of its writes to a new one on the same nodes, if there is one.
+    /// The hot shard to split, if any. Vaults with about half of its writes move to a new shard on the same nodes.
     pub split: Option<ShardLoad>,
 }
 
-/// Plans the next steps. Where everything is as it should be, nothing changes and every leader is preferred.
+/// Plans the next steps. In a balanced cluster, the plan has no changes and prefers the current leaders.
 pub fn plan(view: &ClusterView<'_>) -> Plan {
     let mut layout = Layout::new(view);
     let (changes, obstacles) = plan_changes(&mut layout);
-    // Leaders share no limit with replicas and wait for none. Shards that are changed now keep theirs.
+    // Leader balancing shares no limits with replica moves and does not wait for them. Changing shards keep their
+    // leaders.
     let preferred = prefer_leaders(&layout);
-    // Where replicas still move, the load is about to change anyway.
+    // Do not split while replicas move, because the load is about to change anyway.
     let split = if changes.is_empty() { find_split(view, &layout, &preferred) } else { None };
     Plan { changes, preferred, obstacles, split }
 }
 
-/// Plans changes of members and makes them in the layout. Leaders have no influence, so that a dry run needs none.
+/// Plans membership changes and applies them to the layout. Leaders do not affect the result, so a dry run can ignore
+/// them.
 fn plan_changes(layout: &mut Layout) -> (Vec<ReplicaChange>, Vec<PlanRefusal>) {
     let mut draft = Draft::new(layout);
     draft.repair();
     draft.follow_neighbors();
-    // Each stage begins when the one before has nothing left to do or to wait for. Copies for the sake of evenness would take
-    // the senders' time from those that are needed, and might have to move again after them.
+    // Each stage starts only when the earlier ones have nothing to do or wait for. Rebalancing would take snapshot
+    // bandwidth from repairs, and its replicas might have to move again after them.
     if draft.is_idle() {
         draft.spread_over_zones();
     }

@@ -1,7 +1,8 @@
-//! Whether this node has all the replicas it should have, so that the next node may be stopped or replaced.
+//! Readiness for rolling restarts: whether this node has all its replicas, so that the next node may be stopped or
+//! replaced.
 //!
-//! Owns which shards are under-replicated until this node has its replica, and for how long that may keep the node
-//! unready. Must never read a clock: the caller supplies the times.
+//! The node is unready while a shard is under-replicated because of it, up to a timeout that progress extends. The
+//! caller supplies the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,24 +16,24 @@ use crate::members::CATCH_UP_ENTRIES_MAX;
 #[cfg(test)]
 mod tests;
 
-/// While snapshot bytes keep arriving, a node waits for a replica at most this many times its patience.
+/// While snapshot bytes keep arriving, the node waits for a replica at most this multiple of the `patience` timeout.
 const PATIENCE_WITH_PROGRESS: u32 = 24;
 
 /// How far a local replica has caught up with its shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplicaProgress {
-    /// It has a state, but no leader has contacted it since the start.
+    /// The replica has state, but no leader has contacted it since startup.
     Unheard,
-    /// It has caught up with its leader, except for what is sent in a moment.
+    /// The replica has caught up with its leader, within a small lag.
     Level,
-    /// It receives the entries that it lacks from its leader's log.
+    /// The replica is catching up from its leader's log.
     Behind,
-    /// It has no state of the shard yet, or one too old for its leader's log.
+    /// The replica has no state yet, or its state is older than its leader's log.
     NeedsSnapshot,
 }
 
 impl ReplicaProgress {
-    /// The progress of a replica that lacks so many entries; `None` if no leader has contacted it.
+    /// Classifies a replica. `behind` is its lag in entries, or `None` if no leader has contacted it.
     pub fn of(needs_snapshot: bool, behind: Option<u64>) -> ReplicaProgress {
         match behind {
             _ if needs_snapshot => ReplicaProgress::NeedsSnapshot,
@@ -43,12 +44,12 @@ impl ReplicaProgress {
     }
 }
 
-/// What this node observes.
+/// The inputs of a readiness check.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadinessView<'a> {
     /// Time since the node began to serve.
     pub now: Duration,
-    /// The node.
+    /// The local node.
     pub node: NodeId,
     /// All nodes in the cluster metadata.
     pub nodes: &'a [Arc<NodeEntity>],
@@ -63,14 +64,14 @@ pub struct ReadinessView<'a> {
 /// The result of a readiness check.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReadinessReport {
-    /// Shards that are one copy short until this node has caught up. `_system` stands for all of them while the local
-    /// copy of the metadata does not contain the node.
+    /// Shards that are under-replicated until this node has caught up. `_system` stands for all of them while the local
+    /// metadata does not contain the node.
     pub lacking: Vec<ShardId>,
-    /// True if the node is unready because it still waits for one of them.
+    /// True if the node is unready because it is still waiting for one of these shards.
     pub is_held: bool,
 }
 
-/// Tracks since when the node has waited for each replica.
+/// Tracks how long the node has waited for each replica.
 #[derive(Debug)]
 pub struct ReplicaWatch {
     hearing_time: Duration,
@@ -86,8 +87,8 @@ pub struct ReplicaWatch {
 }
 
 impl ReplicaWatch {
-    /// For a node that starts to serve. Within `hearing_time` the leader of every local replica has contacted it; after
-    /// `patience` without progress the node stops waiting for a replica.
+    /// Creates the tracker at startup. `hearing_time` is the time within which every leader is expected to contact its
+    /// local replica. After `patience` without progress, the node stops waiting for a replica.
     pub fn new(hearing_time: Duration, patience: Duration) -> ReplicaWatch {
         ReplicaWatch {
             hearing_time,
@@ -137,7 +138,7 @@ impl ReplicaWatch {
             let members = shard.replicas.iter().filter(|one| !one.is_given_up());
             let mut lost = members.filter_map(|one| removed.get(&one.node));
             let is_short = match shard.incoming().any(|one| one.node == view.node) {
-                // It does not count before it votes; but if it replaces a live replica, no copy is missing.
+                // A learner does not count yet. But if it replaces a live replica, no copy is missing.
                 true => lost.next().is_some(),
                 // This node replaces a lost replica as soon as `_system` assigns it.
                 false => lost.any(|name| *name == here.name) || self.is_own_short(shard, view),
@@ -149,7 +150,7 @@ impl ReplicaWatch {
         lacking
     }
 
-    /// True if the replica that stays on this node has not caught up.
+    /// True if the local replica is in the shard's new set and has not caught up.
     fn is_own_short(&mut self, shard: &ShardEntity, view: &ReadinessView<'_>) -> bool {
         let ours = shard.replica_on(view.node).filter(|replica| replica.in_new_set);
         let Some(ours) = ours else { return false };
@@ -166,7 +167,7 @@ impl ReplicaWatch {
             Some(ReplicaProgress::Unheard) => {
                 view.now < self.hearing_time && !self.level.contains(&shard.id)
             }
-            // A newly created shard starts here in a moment and has no state that it could lack.
+            // A newly created shard starts locally in a moment and has no state to catch up on.
             None => ours.is_added || shard.epoch > 1,
         }
     }

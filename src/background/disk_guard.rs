@@ -1,6 +1,6 @@
-//! Measures the disk of this node: its free space, and how long a sync takes.
+//! Disk monitor: samples free space and sync latency, and manages the disk reserve.
 //!
-//! Owns the measurements and the reserve. Must never refuse a request: the shards do that, based on these measurements.
+//! It only measures and publishes. The shards reject writes, based on these measurements.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use tracing::{info, warn};
 
 use crate::membership::{DiskReport, PeerDisks};
 
-/// Pause between two measurements. Clients can write a few dozen megabytes in that time.
+/// Sampling interval. Clients can write a few dozen megabytes in this time.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
-/// Weight of the newest sync measurement in the moving average: one part in this many.
+/// Inverse weight of the newest sample in the exponential moving average of sync latency.
 const SYNC_WEIGHT: u64 = 8;
 
 /// The latest measurements.
@@ -32,19 +32,19 @@ impl DiskGauge {
         *self.space.lock()
     }
 
-    /// True while syncs take several times as long here as on the other nodes.
+    /// True while local sync latency is several times that of the peers.
     pub fn is_slow(&self) -> bool {
         self.is_slow.load(Ordering::Relaxed)
     }
 }
 
-/// Measures the disk, and tells the shards and the other nodes.
+/// Samples the disk, and publishes the results to the shards and to peers.
 pub struct DiskGuard {
     /// This node.
     pub node: NodeId,
-    /// Learn which nodes lack room.
+    /// The local shards, which are told which nodes are low on space.
     pub shards: ShardHandle,
-    /// What is measured.
+    /// The store whose disk is sampled.
     pub store: Arc<Store>,
     /// Reports of this node and its peers.
     pub disks: Arc<PeerDisks>,
@@ -60,9 +60,9 @@ impl DiskGuard {
         let (mut room, mut full) = (DiskRoom::Ample, BTreeSet::new());
         loop {
             let (asked, before) = (self.store.clone(), room);
-            // In a thread of its own: a hanging file system must not block other tasks.
+            // Use a blocking thread, so that a hung file system cannot stall other tasks.
             let sampled = tokio::task::spawn_blocking(move || sample(&asked, before)).await;
-            let (space, now_room) = sampled.expect("measuring a disk does not panic");
+            let (space, now_room) = sampled.expect("the disk sampling task does not panic");
             if std::mem::replace(&mut room, now_room) != now_room {
                 say(now_room, space);
             }
@@ -84,10 +84,10 @@ impl DiskGuard {
             if self.gauge.is_slow.swap(is_slow, Ordering::Relaxed) != is_slow {
                 match is_slow {
                     true => {
-                        warn!(sync_us, ?peers_us, "this node's disk is slower than those of others")
+                        warn!(sync_us, ?peers_us, "disk sync latency is much higher than on peers")
                     }
                     false => {
-                        info!(sync_us, ?peers_us, "this node's disk keeps up with the others again")
+                        info!(sync_us, ?peers_us, "disk sync latency is back to normal")
                     }
                 }
             }
@@ -111,17 +111,17 @@ fn sample(store: &Store, before: DiskRoom) -> (DiskSpace, DiskRoom) {
     };
     match changed {
         Ok(()) if room == DiskRoom::Full => {
-            warn!(bytes = reserve.bytes() / 2, "the disk is full; its reserve is used")
+            warn!(bytes = reserve.bytes() / 2, "disk is full; released part of the disk reserve")
         }
         Ok(()) => {}
-        Err(error) => warn!(%error, "the reserve of the disk cannot be changed"),
+        Err(error) => warn!(%error, "failed to resize the disk reserve"),
     }
     let space = store.disk_space().unwrap_or(space);
     (space, limits.room(before, space.free_bytes))
 }
 
-/// True if the disk would still have ample room with the reserve allocated. Prevents the reserve from being allocated
-/// and released repeatedly.
+/// True if the disk would still have ample space with the reserve allocated. This hysteresis keeps the reserve from
+/// being allocated and released repeatedly.
 fn has_room_for_reserve(store: &Store, space: DiskSpace) -> bool {
     let left = space.free_bytes.saturating_sub(store.reserve().bytes());
     store.reserve().bytes() > 0 && store.room_limits().room(DiskRoom::Low, left) == DiskRoom::Ample
@@ -130,15 +130,15 @@ fn has_room_for_reserve(store: &Store, space: DiskSpace) -> bool {
 fn say(room: DiskRoom, space: DiskSpace) {
     let DiskSpace { total_bytes, free_bytes } = space;
     match room {
-        DiskRoom::Ample => info!(free_bytes, total_bytes, "the disk has room for new data"),
-        DiskRoom::Low => warn!(free_bytes, total_bytes, "the disk has no room for new data"),
+        DiskRoom::Ample => info!(free_bytes, total_bytes, "disk has enough free space; accepting new data"),
+        DiskRoom::Low => warn!(free_bytes, total_bytes, "disk space is low; rejecting new data"),
         DiskRoom::Full => {
-            warn!(free_bytes, total_bytes, "the disk is full; no log entries are taken")
+            warn!(free_bytes, total_bytes, "disk is full; rejecting Raft log entries")
         }
     }
 }
 
-/// All nodes whose disks have such room.
+/// The nodes whose free-space state satisfies the predicate.
 fn nodes_with(
     own: (NodeId, DiskRoom),
     peers: &[(NodeId, DiskReport)],
@@ -148,7 +148,7 @@ fn nodes_with(
     all.filter(|(_, room)| is_such(*room)).map(|(node, _)| node).collect()
 }
 
-/// Recent average duration of a sync.
+/// Moving average of sync latency.
 #[derive(Debug, Default)]
 struct SyncTime {
     syncs: u64,
@@ -157,11 +157,11 @@ struct SyncTime {
 }
 
 impl SyncTime {
-    /// Adds what the shards have counted since the last call; returns microseconds.
+    /// Adds the syncs since the last call, and returns the average in microseconds.
     fn measure(&mut self, metrics: &MetricsReading) -> u32 {
-        // Not the whole time of syncs: a node without enough processor time would take its own waits for those of the
-        // disk. Its leaders would move to and fro, that of `_system` too, which then never gets to placing replicas on
-        // other nodes.
+        // Use disk time, not the wall time of syncs: a CPU-starved node would blame the disk for its scheduling delays.
+        // Its leaders would then flap, including that of `_system`, which would never get to move replicas to other
+        // nodes.
         let syncs = metrics.disk_syncs.saturating_sub(self.syncs);
         let sync_ns = metrics.disk_sync_ns.saturating_sub(self.disk_ns);
         (self.syncs, self.disk_ns) = (metrics.disk_syncs, metrics.disk_sync_ns);
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_slow_sync_moves_the_mean_a_little() {
+    fn sync_average_dampens_one_slow_sync() {
         let mut time = SyncTime::default();
         let mut metrics = MetricsReading::default();
         let mut after = |syncs: u64, each_us: u64| {

@@ -1,7 +1,7 @@
-//! Whether this node is eligible to lead shards.
+//! Leadership eligibility: transfers leadership away from a node with clock skew, a slow or full disk, or a quarantined
+//! vault.
 //!
-//! Owns the obstacles and what follows from them. Must never stop the node: it continues to vote, store and forward,
-//! and leads where no other node can.
+//! An ineligible node keeps running. It still votes, stores and forwards, and it leads where no other node can.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,26 +22,26 @@ use crate::shards::leadership::transfer_leadership;
 use crate::signing::SigningServices;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a node that stepped down leaves the lead to others.
+/// How long a node stays ineligible after an operator made it step down.
 const STEP_DOWN_TIME: Duration = Duration::from_secs(5 * 60);
 
-/// Why other nodes should lead.
+/// Why a node is ineligible for leadership.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Obstacle {
-    /// The clock differs from those of most nodes. A leader's clock decides when entities expire.
+    /// The clock is skewed against a majority of nodes. A leader's clock decides when entities expire.
     Clock,
     /// The disk is several times slower than those of most nodes. Every write waits for the leader's disk.
     SlowDisk,
-    /// The disk has no room for new data, while those of most nodes do.
+    /// The disk is low on space, while those of most nodes are not.
     FullDisk,
-    /// A vault is in quarantine here. Its shard's leadership is transferred where that is detected.
+    /// A local vault is in quarantine. The code that detects this transfers its shard's leadership.
     Quarantine,
-    /// An operator asked this node to step down. Its leadership was transferred then.
+    /// An operator asked this node to step down, which already transferred its leadership.
     SteppedDown,
 }
 
 impl Obstacle {
-    /// All of them, with their labels in metrics.
+    /// All reasons, with their metric labels.
     pub const NAMES: [(Obstacle, &'static str); 5] = [
         (Obstacle::Clock, "clock"),
         (Obstacle::SlowDisk, "slow_disk"),
@@ -58,27 +58,27 @@ impl Obstacle {
 
 /// Decides whether this node should lead shards.
 pub struct Eligibility {
-    /// Learn whether this node is eligible.
+    /// The local shards, which are told whether this node is eligible.
     pub shards: ShardHandle,
     /// The clocks of this node and its peers.
     pub clocks: Arc<PeerClocks>,
-    /// Most that this node's clock may differ from those of most nodes; zero for any difference.
+    /// Maximum clock skew against a majority of nodes; zero disables the check.
     pub clock_skew_max: Duration,
     /// The disks of this node and its peers.
     pub disks: Arc<PeerDisks>,
     /// Measurements of this node's disk.
     pub gauge: Arc<DiskGauge>,
-    /// Knows the vaults in quarantine.
+    /// Provides the vaults in quarantine.
     pub signing: Arc<SigningServices>,
-    /// Knows which nodes left the cluster.
+    /// Provides the nodes that were removed from the cluster.
     pub directory: Arc<DirectoryCache>,
-    /// Until when an operator wants other nodes to lead.
+    /// When the step-down that an operator requested expires.
     pub stepped_down_until: Mutex<Option<Instant>>,
 }
 
 impl Eligibility {
-    /// Leaves the lead to others for a while, from now on: otherwise a shard that prefers this node would return at
-    /// once. Does not transfer any leadership.
+    /// Makes the node ineligible for a while, so that shards that prefer it do not transfer leadership straight back.
+    /// Does not transfer any leadership itself.
     pub fn step_down(&self) {
         *self.stepped_down_until.lock() = Some(Instant::now() + STEP_DOWN_TIME);
         self.shards.set_ineligible(true);
@@ -88,7 +88,7 @@ impl Eligibility {
         self.stepped_down_until.lock().is_some_and(|until| Instant::now() < until)
     }
 
-    /// The current obstacles.
+    /// The current reasons for ineligibility.
     pub fn obstacles(&self) -> BTreeSet<Obstacle> {
         let found = |obstacle| match obstacle {
             Obstacle::Clock => self.clocks.is_off(),
@@ -101,14 +101,14 @@ impl Eligibility {
         all.filter(|obstacle| found(*obstacle)).collect()
     }
 
-    /// True if this node lacks room for new data and most of the others have some.
+    /// True if this node is low on disk space and most peers are not.
     fn is_shorter_than_peers(&self) -> bool {
         let peers = self.disks.peers();
         let with_room = peers.iter().filter(|(_, report)| report.room == DiskRoom::Ample).count();
         self.disks.own().room != DiskRoom::Ample && with_room * 2 > peers.len()
     }
 
-    /// Transfers leadership away from this node while there are obstacles.
+    /// Transfers leadership away from this node while it is ineligible.
     pub async fn run(self: Arc<Eligibility>) {
         let max = self.clock_skew_max;
         let mut before = BTreeSet::new();
@@ -138,14 +138,14 @@ impl Eligibility {
 
     fn say(&self, obstacles: &BTreeSet<Obstacle>) {
         if obstacles.is_empty() {
-            info!("this node may lead shards again");
+            info!("node is eligible for leadership again");
             return;
         }
         let ahead_seconds = self.clocks.skews();
-        warn!(?obstacles, ?ahead_seconds, "this node leaves the lead of its shards to others");
+        warn!(?obstacles, ?ahead_seconds, "node is ineligible for leadership; leaving it to other voters");
     }
 
-    /// The number of members that must agree on the time by majority: that of the largest shard here.
+    /// The size of the group whose majority defines the cluster time: the voter count of the largest local shard.
     fn members(&self) -> usize {
         let statuses = self.shards.statuses();
         let voters = statuses.iter().map(|status| status.voters.len()).max();

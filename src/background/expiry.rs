@@ -1,9 +1,9 @@
-//! Background removal of expired entities: by the leader, in batches, at a limited rate.
+//! TTL garbage collection: the leader removes expired entities in rate-limited batches.
 //!
-//! Owns when a vault is scanned, and the node's removal rate. Reads hide an expired entity at once, so nobody waits for
-//! the removal, and some readers want to see what expired recently; an operator may request it at once. Must never cost
-//! anything for a vault in which nothing expires, nor remove an entity that is not expired according to the log: the
-//! block's time decides, and a scan only uses a time that a majority of clocks agrees on.
+//! Reads hide expired entities immediately, so removal is not urgent, and it is delayed for readers that want to see
+//! recently expired ones. An operator can trigger it on demand. A vault in which nothing expires costs nothing after
+//! its first scan. The block time in the log decides whether an entity is removed, and scans only use a time on which a
+//! majority of clocks agrees.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,15 +25,15 @@ use crate::shards::propose_to_vault;
 
 /// The client name in transactions that remove expired entities.
 pub const EXPIRY_CLIENT: &str = "_expiry";
-/// Most entities removed by one transaction.
+/// Maximum number of entities removed by one transaction.
 const BATCH_MAX: usize = 250;
-/// Most entities returned by one scan of a vault.
+/// Maximum number of entities returned by one scan of a vault.
 const FOUND_MAX: usize = 5_000;
-/// Longest pause between two checks for vaults that are due.
+/// Maximum interval between checks for vaults that are due.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Most vaults scanned between two pauses.
+/// Maximum number of vaults scanned per check.
 const VAULTS_PER_POLL: usize = 32;
-/// How often the shards led here are checked for vaults that were not scanned yet.
+/// How often the locally led shards are checked for vaults that were not scanned yet.
 const LIST_EVERY: Duration = Duration::from_secs(5);
 /// After a scan, a vault is not scanned again for this many times the scan's duration.
 const REST_FACTOR: u32 = 20;
@@ -42,23 +42,24 @@ const NO_KEY: &str = "_time";
 /// Limits of one step of a requested removal.
 const STEP_LIMITS: StepLimits =
     StepLimits { rows_max: 20_000, bytes_max: 32 * 1024 * 1024, found_max: BATCH_MAX };
-/// Most vaults remembered; above it, all are dropped and scanned again.
+/// Maximum number of tracked vaults. Above it, all are dropped and scanned again.
 const VAULTS_MAX: usize = 1_000_000;
 
-/// What is known of a scanned vault.
+/// The expiry state of a scanned vault.
 #[derive(Clone, Copy, Debug)]
 struct KnownExpiry {
     /// Unix second at which the next entity expires; `u64::MAX` for none.
     soonest: u64,
-    /// No scan before this time.
+    /// The vault is not scanned again before this time.
     rests_until: Instant,
 }
 
-/// When entities expire. Updated by the apply stage, so every method is cheap.
+/// Tracks the next expiry time of each vault. Updated by the apply stage, so every method must be cheap.
 #[derive(Debug, Default)]
 pub struct ExpiryBook {
     known: Mutex<BTreeMap<VaultRef, KnownExpiry>>,
-    /// Shards all of whose vaults are known, with the applied index at which that was so. They need no listing.
+    /// Shards whose vaults are all tracked, with the applied index at which that was true. They need not be listed
+    /// again.
     listed: Mutex<BTreeMap<ShardId, u64>>,
 }
 
@@ -77,7 +78,7 @@ impl ExpiryBook {
         }
     }
 
-    /// Rows changed by other means than blocks, so every vault must be scanned again.
+    /// Drops all tracked state, because rows changed outside of blocks, such as by a snapshot install.
     pub fn forget(&self) {
         self.known.lock().clear();
         self.listed.lock().clear();
@@ -115,7 +116,7 @@ impl ExpiryBook {
         self.known.lock().contains_key(&vault)
     }
 
-    /// A scan of the vault begins: expiry times in its next blocks count in addition to the result.
+    /// Starts a scan of the vault. Expiry times in blocks that arrive during the scan are merged with its result.
     fn begin(&self, vault: VaultRef) {
         let is_full = self.known.lock().len() >= VAULTS_MAX;
         if is_full {
@@ -125,7 +126,7 @@ impl ExpiryBook {
         self.known.lock().insert(vault, unknown);
     }
 
-    /// The scan of a vault ended after this time.
+    /// Records the result and the duration of a vault's scan.
     fn end(&self, vault: VaultRef, soonest: Option<u64>, took: Duration) {
         if let Some(known) = self.known.lock().get_mut(&vault) {
             known.soonest = known.soonest.min(soonest.unwrap_or(u64::MAX));
@@ -133,8 +134,8 @@ impl ExpiryBook {
         }
     }
 
-    /// Nothing can be removed from a vault with this status. It is remembered anyway: otherwise each listing would
-    /// return it again, ahead of the vaults after it.
+    /// Skips a vault whose status allows no removals. It is still tracked, or every listing would return it again and
+    /// starve the vaults after it.
     fn pass_over(&self, vault: VaultRef, status: VaultStatus) {
         self.begin(vault);
         // A deleted vault stays deleted.
@@ -148,7 +149,7 @@ impl ExpiryBook {
     }
 }
 
-/// Spaces batches of removals. Unused time is not saved up.
+/// Rate limiter for removal batches. Idle time does not accumulate into a burst.
 #[derive(Debug)]
 struct Pace {
     rate: Rate,
@@ -167,7 +168,7 @@ impl Pace {
         let mut bucket = self.bucket.lock().await;
         let now = Instant::now();
         let begin = now + bucket.debt(self.rate, now);
-        // A caller that gives up here has used nothing of the rate.
+        // A caller that is cancelled here has consumed no tokens.
         tokio::time::sleep_until(begin.into()).await;
         bucket.take(self.rate, self.rate.time_for(entities as u64), begin);
     }
@@ -185,15 +186,15 @@ pub struct Removal {
 /// Why a requested removal ended early. Retrying is safe.
 #[derive(Debug)]
 pub enum StopReason {
-    /// The time limit was reached.
+    /// The deadline was reached.
     Time,
-    /// The clocks of a majority do not agree on the time.
+    /// No majority of clocks agrees on the time.
     Clocks,
-    /// The vault cannot be read here.
+    /// The vault cannot be read locally.
     Query(QueryError),
     /// The shard did not accept a batch, or its outcome is unknown.
     Refused(Refusal),
-    /// The shard removed nothing from this vault.
+    /// The shard applied the batch, but did not commit it to this vault.
     Answered(CommandResult),
 }
 
@@ -203,14 +204,15 @@ pub struct Expiry {
     reader: StateReader,
     clocks: Arc<PeerClocks>,
     book: Arc<ExpiryBook>,
-    /// How long expired entities are kept; zero for ever.
+    /// How long expired entities are kept; zero disables background removal.
     interval: Duration,
     pace: Pace,
     removed: AtomicU64,
 }
 
 impl Expiry {
-    /// Removes entities once they have been expired for `interval`, at most `per_second` of them.
+    /// Creates a service that removes entities once they have been expired for `interval`, at most `per_second` per
+    /// second.
     pub fn new(
         access: &ClusterAccess,
         clocks: Arc<PeerClocks>,
@@ -256,7 +258,7 @@ impl Expiry {
             let mut scans = 0;
             for vault in vaults {
                 let row = self.reader.tip(vault).ok();
-                // The leader does it. A later leader scans the vault itself.
+                // Only the leader removes entities. A later leader scans the vault itself.
                 let Some(row) = row.filter(|row| self.shards.leads(row.owner)) else {
                     self.book.drop_vault(vault);
                     continue;
@@ -274,7 +276,7 @@ impl Expiry {
         }
     }
 
-    /// Vaults of shards led here that were not scanned yet.
+    /// The vaults of locally led shards that were not scanned yet.
     fn unscanned_vaults(&self) -> Vec<VaultRef> {
         let statuses = self.shards.statuses();
         let led = statuses.iter().filter(|status| status.role == Role::Leader);
@@ -283,7 +285,7 @@ impl Expiry {
             let shard = status.shard;
             match self.book.unscanned(shard, status.applied, || self.reader.owned_vaults(shard)) {
                 Ok(new) => vaults.extend(new.into_iter().take(VAULTS_PER_POLL)),
-                Err(error) => warn!(%shard, %error, "a shard's vaults cannot be listed"),
+                Err(error) => warn!(%shard, %error, "failed to list the vaults of a shard"),
             }
         }
         vaults
@@ -295,12 +297,12 @@ impl Expiry {
         book.begin(vault);
         let (reader, began) = (self.reader.clone(), Instant::now());
         let scan = move || query::expiry(&reader.view(), vault, time_s, FOUND_MAX);
-        let found = tokio::task::spawn_blocking(scan).await.expect("looking does not panic");
+        let found = tokio::task::spawn_blocking(scan).await.expect("the expiry scan does not panic");
         let took = began.elapsed();
         let found = match found {
             Ok(found) => found,
             Err(error) => {
-                warn!(%vault, %error, "a vault cannot be looked through for what has expired");
+                warn!(%vault, %error, "failed to scan vault for expired entities");
                 book.end(vault, Some(0), Duration::from_secs(1));
                 return;
             }
@@ -309,7 +311,7 @@ impl Expiry {
         for batch in found.expired.chunks(BATCH_MAX) {
             self.pace.wait(batch.len()).await;
             if let Err(kept) = self.remove(vault, &row, batch).await {
-                debug!(%vault, ?kept, "expired entities are not removed now");
+                debug!(%vault, ?kept, "failed to remove expired entities; will retry");
                 soonest = Some(0);
                 break;
             }
@@ -317,7 +319,8 @@ impl Expiry {
         book.end(vault, soonest, took);
     }
 
-    /// Removes expired entities of a vault that this node leads at once, in steps until `until`, at the node's rate.
+    /// Removes the expired entities of a locally led vault on demand, at the node's rate limit, until the deadline
+    /// `until`.
     pub async fn remove_now(&self, vault: VaultRef, row: &VaultRow, until: Instant) -> Removal {
         let mut removed = 0;
         let stopped = self.remove_until(vault, row, until, &mut removed).await.err();
@@ -337,14 +340,14 @@ impl Expiry {
             let scan = move || {
                 query::expiry_step(&reader.view(), vault, after.as_deref(), time_s, STEP_LIMITS)
             };
-            let step = tokio::task::spawn_blocking(scan).await.expect("looking does not panic");
+            let step = tokio::task::spawn_blocking(scan).await.expect("the expiry scan does not panic");
             let step = step.map_err(StopReason::Query)?;
             if !step.expired.is_empty() {
                 let removing = async {
                     self.pace.wait(step.expired.len()).await;
                     self.remove(vault, row, &step.expired).await
                 };
-                // A batch that is late may still be removed; a retry then finds nothing.
+                // A batch that times out may still be applied; a retry then finds nothing to remove.
                 let ended = tokio::time::timeout_at(until.into(), removing).await;
                 *removed += ended.map_err(|_| StopReason::Time)??;
             }
@@ -356,13 +359,13 @@ impl Expiry {
         }
     }
 
-    /// Resets the time of a vault that ran ahead, by a transaction that changes nothing: its block has the time of its
-    /// log entry. True if that block exists now. A vault that receives writes does not need this.
+    /// Resets a vault's block time that ran ahead of the cluster clock, by committing a no-op transaction: its block
+    /// takes the time of its log entry. Returns true on success. A vault that receives writes does not need this.
     pub async fn bring_time_back(&self, vault: VaultRef, row: &VaultRow) -> bool {
         let nothing = [(NO_KEY.to_owned(), 0)];
         let is_back = self.remove(vault, row, &nothing).await.is_ok();
         if is_back {
-            warn!(%vault, was_ns = row.block_time_ns, "the vault's time ran ahead and is brought back");
+            warn!(%vault, was_ns = row.block_time_ns, "reset vault block time that was ahead of the cluster clock");
         }
         is_back
     }
@@ -381,7 +384,7 @@ impl Expiry {
         let body = WriteCommand {
             tx_id: TxId(rand::random()),
             client: EXPIRY_CLIENT.to_owned(),
-            // A repetition finds nothing to remove.
+            // A retry finds nothing to remove, so it needs no deduplication.
             dedup: Dedup::None,
             actor: String::new(),
             operations: batch.iter().map(operation).collect(),
@@ -412,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vault_is_due_when_its_next_entity_expires_and_it_has_rested() {
+    fn vault_is_due_after_next_expiry_and_cooldown() {
         let (book, vault) = (ExpiryBook::default(), VaultRef::new(1, 2));
         book.blocks(&[block(vault, Some(5))]);
         assert!(book.due(9).is_empty(), "it is not looked through yet");
@@ -445,7 +448,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn batches_go_at_the_rate_and_a_quiet_time_is_not_saved_up() {
+    async fn pace_limits_rate_without_accumulating_burst() {
         let (pace, start) = (Pace::new(100), Instant::now());
         let rate = pace.rate;
         pace.wait(250).await;
@@ -460,8 +463,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_waits_for_its_turn_and_one_that_gives_up_uses_none() {
-        // The first one takes eleven days, so the second cannot start during this test.
+    async fn pace_charges_nothing_for_cancelled_wait() {
+        // The first batch takes eleven days at this rate, so the second cannot start during this test.
         let pace = Pace::new(1);
         pace.wait(1_000_000).await;
         let taken = *pace.bucket.lock().await;

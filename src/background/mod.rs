@@ -1,6 +1,6 @@
-//! Work that a node does without being asked: removing what has expired, and watching its disk and clock.
+//! Background maintenance: expiry, purging, and monitoring of the disk and the clock.
 //!
-//! Owns its own pace. Must never delay a request, nor cost anything where there is nothing to do.
+//! These tasks pace themselves, so that they do not delay requests and cost nothing when there is no work.
 
 pub mod disk_guard;
 pub mod eligibility;

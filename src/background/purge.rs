@@ -1,10 +1,9 @@
-//! Purges the data of deleted vaults once the configured retention has passed.
+//! Purges the data of deleted vaults after the configured retention period.
 //!
-//! Owns when a purge is proposed; the leader of the vault's shard proposes it, and every replica removes the same rows
-//! at the same position of the log. Afterwards each node reclaims the disk space and removes its snapshots of the
-//! vault. The same scan finds vaults whose time ran ahead, and has it reset. Must never remove a row itself, nor rely
-//! on the cluster metadata or on a clock that others contradict: a vault is purged only after its own shard has sealed
-//! it, and the retention counts from then on, by a majority of clocks.
+//! The leader of the vault's shard proposes the purge, so every replica removes the same rows at the same log index.
+//! Each node then reclaims the disk space and deletes its snapshots of the vault. The retention period starts when the
+//! vault's own shard seals it, and is measured by a majority of clocks; the cluster metadata plays no part. The same
+//! scan finds vaults whose block time ran ahead, and resets it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,17 +24,17 @@ use crate::cluster::ClusterAccess;
 use crate::shards::propose_to_vault;
 use crate::vault_snapshots::VaultSnapshots;
 
-/// Most vaults purged after one scan; the next one continues.
+/// Maximum number of vaults purged per scan.
 const PURGES_PER_SCAN: usize = 256;
-/// Most vaults whose time is reset after one scan.
+/// Maximum number of vaults whose block time is reset per scan.
 const AHEAD_PER_SCAN: usize = 256;
-/// Most vaults whose disk space is reclaimed between two scans, since that rewrites files.
+/// Maximum number of vaults whose disk space is reclaimed per scan, because that rewrites files.
 const RECLAIMS_PER_SCAN: usize = 16;
-/// Shortest and longest pause between scans.
+/// Minimum and maximum interval between scans.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 /// Scans per retention period, so that a purge is late by only a small part of it.
 const SCANS_PER_RETENTION: u32 = 24;
-/// The pause after a scan is at least this many times its duration.
+/// The interval after a scan is at least this many times its duration.
 const REST_FACTOR: u32 = 20;
 
 /// Counts of deleted vaults, for metrics.
@@ -46,12 +45,12 @@ pub struct PurgeBook {
 }
 
 impl PurgeBook {
-    /// Vaults purged on the proposal of this node, as leader of their shard.
+    /// Number of vaults whose purge this node proposed as leader.
     pub fn purged(&self) -> u64 {
         self.purged.load(Ordering::Relaxed)
     }
 
-    /// Deleted vaults whose rows are still stored here, as of the last scan.
+    /// Number of deleted vaults whose rows are still stored locally, as of the last scan.
     pub fn awaiting(&self) -> u64 {
         self.awaiting.load(Ordering::Relaxed)
     }
@@ -62,18 +61,18 @@ impl PurgeBook {
 struct PurgeScan {
     /// Deleted vaults that are not purged yet.
     awaiting: u64,
-    /// Those in this node's shards whose retention has passed; not all of them if there are many.
+    /// Deleted vaults in this node's shards whose retention has passed, up to the limit per scan.
     due: Vec<(VaultRef, VaultRow)>,
-    /// Purged vaults whose disk space may still have to be reclaimed; not all of them if there are many.
+    /// Purged vaults whose disk space may not be reclaimed yet, up to the limit per scan.
     purged: Vec<VaultRef>,
-    /// Vaults in this node's shards whose time ran ahead; not all of them if there are many.
+    /// Vaults in this node's shards whose block time ran ahead, up to the limit per scan.
     ahead: Vec<(VaultRef, VaultRow)>,
 }
 
 #[derive(Debug)]
 struct Rule {
     retention: Option<Duration>,
-    /// Unix time in nanoseconds for the scan. Before anything is done, a majority of clocks is checked again.
+    /// Unix time of the scan in nanoseconds. Each action is checked again against a majority of clocks.
     now_ns: u64,
     /// Shards that this node leads, or that are hibernated, so that no node leads them.
     shards: BTreeSet<ShardId>,
@@ -115,32 +114,32 @@ impl PurgeScan {
     }
 }
 
-/// True of a vault that was deleted at least `retention` before `now_ns`.
+/// True if the vault was deleted at least `retention` before `now_ns`.
 fn is_due(row: &VaultRow, retention: Option<Duration>, now_ns: u64) -> bool {
     let retention_ns = retention.map(|one| u64::try_from(one.as_nanos()).unwrap_or(u64::MAX));
     retention_ns.is_some_and(|retention_ns| is_purge_due(row, retention_ns, now_ns))
 }
 
-/// The pause after a scan of this duration.
+/// The interval until the next scan, given the duration of the last one.
 fn pause(retention: Option<Duration>, took: Duration) -> Duration {
     let (shortest, longest) = PAUSES;
     let of_retention = retention.map_or(longest, |retention| retention / SCANS_PER_RETENTION);
     of_retention.clamp(shortest, longest).max(took * REST_FACTOR)
 }
 
-/// Purges deleted vaults, and resets the time of those whose time ran ahead.
+/// Purges deleted vaults, and resets block times that ran ahead.
 pub struct Purger {
     /// This node's shards.
     pub access: ClusterAccess,
-    /// The time that a majority agrees on.
+    /// Provides the time on which a majority of clocks agrees.
     pub clocks: Arc<PeerClocks>,
-    /// Where purged vaults left free space.
+    /// The store in which disk space is reclaimed.
     pub store: Arc<Store>,
     /// Snapshots, which must not outlive their vaults.
     pub snapshots: Arc<VaultSnapshots>,
     /// Writes the blocks that reset a vault's time.
     pub expiry: Arc<Expiry>,
-    /// How long the data of a deleted vault is kept; `None` for ever.
+    /// How long the data of a deleted vault is kept; `None` keeps it forever.
     pub retention: Option<Duration>,
     /// Counts for metrics.
     pub book: Arc<PurgeBook>,
@@ -165,19 +164,19 @@ impl Purger {
                 snapshots.remove_purged(&reader);
                 (scan(&reader, &rule), rule.reclaimed)
             });
-            let (found, known) = scanning.await.expect("looking does not panic");
+            let (found, known) = scanning.await.expect("the purge scan does not panic");
             reclaimed = known;
             let found = match found {
                 Ok(found) => found,
                 Err(error) => {
-                    warn!(%error, "the vaults' rows cannot be looked through for deleted ones");
+                    warn!(%error, "failed to scan for deleted vaults");
                     rest = PAUSES.1;
                     continue;
                 }
             };
             let took = began.elapsed();
-            // Purges that are due but not done must not wait for the long pause: the shard was just woken, the clocks
-            // do not agree yet, or there were too many.
+            // Rescan soon if due purges remain: the shard was just woken, the clocks do not agree yet, or there were
+            // too many.
             let mut is_done = found.due.len() < PURGES_PER_SCAN;
             let mut purged = 0;
             for (vault, row) in found.due {
@@ -227,12 +226,12 @@ impl Purger {
         let (shards, kind) = (&self.access.shards, CommandKind::PurgeVault);
         match propose_to_vault(shards, vault, row, kind, &PurgeVault.encode()).await {
             Ok(CommandResult::VaultPurged) => {
-                info!(%vault, shard = shard.0, "what was stored of a deleted vault is removed");
+                info!(%vault, shard = shard.0, "purged deleted vault");
                 true
             }
             // Leadership changed or the disk is slow; the next scan finds the vault again.
             other => {
-                debug!(%vault, ?other, "a deleted vault is not purged now");
+                debug!(%vault, ?other, "failed to purge deleted vault; will retry");
                 false
             }
         }
@@ -243,8 +242,8 @@ impl Purger {
 async fn reclaim(store: &Arc<Store>, vault: VaultRef) {
     let store = store.clone();
     let reclaiming = tokio::task::spawn_blocking(move || store.reclaim(vault));
-    let bytes = reclaiming.await.expect("giving room back does not panic");
-    debug!(%vault, bytes, "the room of a purged vault is given back");
+    let bytes = reclaiming.await.expect("reclaiming disk space does not panic");
+    debug!(%vault, bytes, "reclaimed disk space of purged vault");
 }
 
 fn scan(reader: &StateReader, rule: &Rule) -> Result<PurgeScan, QueryError> {
@@ -266,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vault_is_due_when_it_was_deleted_long_enough_ago() {
+    fn purge_is_due_after_retention() {
         let deleted = row(VaultStatus::Deleted, 1_000 * SECOND_NS);
         let end = 4_600 * SECOND_NS;
         assert!(is_due(&deleted, Some(HOUR), end));
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_finds_vaults_whose_time_ran_ahead() {
+    fn scan_finds_vaults_whose_time_ran_ahead() {
         let (shards, reclaimed) = (BTreeSet::from([ShardId(3)]), BTreeSet::new());
         let rule = Rule { retention: None, now_ns: 0, shards, reclaimed };
         let of = |block_time_ns| VaultRow { block_time_ns, ..row(VaultStatus::Active, 0) };
@@ -295,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_finds_deleted_vaults_that_are_not_purged() {
+    fn scan_finds_deleted_vaults_awaiting_purge() {
         let (mut scan, shards) = (PurgeScan::default(), BTreeSet::from([ShardId(3)]));
         let reclaimed = BTreeSet::new();
         let rule = |now_ns| {
@@ -334,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn looks_come_often_enough_for_the_retention_and_cost_little() {
+    fn scan_interval_follows_retention_and_scan_duration() {
         let at_once = Duration::ZERO;
         assert_eq!(pause(Some(Duration::ZERO), at_once), Duration::from_secs(1));
         assert_eq!(pause(Some(HOUR), at_once), HOUR / 24);

@@ -1,7 +1,9 @@
-//! How a node without a cluster becomes a member of one: by founding it with others, or by joining.
+//! Cluster bootstrap: a node without a cluster either creates one with the other initial members, or joins an existing
+//! one.
 //!
-//! Owns the communication; [`decide`] makes the decisions, [`PeerState`] the durable changes. Acts only while the data
-//! directory names no cluster, and must never help to create a second one.
+//! The initial members agree on a genesis in two phases, as in two-phase commit: all of them durably promise it, and
+//! then each adopts it. This module does the network I/O; [`decide`] makes the decisions, and [`PeerState`] persists
+//! them. It acts only while the data directory belongs to no cluster, and must never help to create a second cluster.
 
 pub mod decide;
 pub(crate) mod probe;
@@ -28,9 +30,9 @@ use probe::{Peers, PollResult};
 
 pub use registering::keep_registered;
 
-/// Time limit for another founder to store its promise.
+/// Timeout for another initial member to persist its promise.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(5);
-/// While nothing changes, this is how often the log says what the node waits for.
+/// How often an unchanged reason for waiting is logged again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Where the addresses of other nodes come from.
@@ -42,16 +44,16 @@ pub enum PeerSource {
     Service(String),
 }
 
-/// How this node finds its cluster.
+/// Settings for peer discovery and bootstrap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BootstrapSettings {
-    /// The other nodes.
+    /// The source of peer addresses.
     pub peers: PeerSource,
     /// Domain name for the cluster's signed checkpoints, if this node creates the genesis and one is configured.
     pub domain: Option<String>,
     /// How long the set of responding nodes must be unchanged before missing ones are no longer waited for.
     pub stable_time: Duration,
-    /// Pause between polls.
+    /// Interval between polls.
     pub interval: Duration,
     /// How long a promise is kept after its proposer disappeared.
     pub proposer_time_max: Duration,
@@ -70,21 +72,22 @@ impl BootstrapSettings {
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum BootstrapError {
-    /// The node's own rows cannot be read or written.
+    /// The node's membership state cannot be read or written.
     #[error(transparent)]
     State(#[from] StateError),
     #[error("the peers belong to two clusters, {first} and {second}")]
     TwoClusters { first: ClusterId, second: ClusterId },
     #[error("the data directory belongs to cluster {own}, the peers to cluster {found}")]
     ForeignPeers { own: ClusterId, found: ClusterId },
-    #[error("cluster {cluster} refuses this node ({reason}): {detail}")]
+    #[error("cluster {cluster} rejected this node ({reason}): {detail}")]
     Refused { cluster: ClusterId, reason: &'static str, detail: String },
-    #[error("no genesis can be made of these settings: {0}")]
+    #[error("invalid settings for the cluster genesis: {0}")]
     Genesis(#[from] DecodeError),
 }
 
-/// Finds or founds the cluster; returns once that is durable. A node that is a member already returns after one poll of
-/// its peers, which may reject its store. Others wait for peers without a time limit, and log which ones.
+/// Bootstraps or joins a cluster, and returns once the membership is durable. An existing member returns after one poll
+/// of its peers, which may reject its store. Other nodes wait for peers without a timeout, and log which ones are
+/// missing.
 pub async fn establish(
     state: &Arc<PeerState>,
     settings: &BootstrapSettings,
@@ -103,13 +106,13 @@ pub async fn establish(
             tracing::info!(
                 cluster = %established.identity.cluster,
                 node = %established.identity.node,
-                "this node belongs to a cluster"
+                "node is a member of a cluster"
             );
             return Ok(established);
         }
         let held = state.standing();
         let polled = peers.poll().await;
-        // Answers may be older than a promise made during the poll, so they do not apply to it.
+        // The responses may predate a promise that was made during the poll, so they say nothing about it.
         let is_stale = state.standing() != held;
         if !is_stale && take_step(state, settings, &polled, &mut reported).await? {
             continue;
@@ -121,9 +124,9 @@ pub async fn establish(
     }
 }
 
-/// Refuses to start where only nodes of another cluster answer, and asks the nodes of its own cluster whether this
-/// store may still take part. Nothing is served until a majority accepts it, or none of them rejects it. Silence is no
-/// reason to refuse: all nodes of a cluster may start at the same time.
+/// Startup check of an existing member. Fails if only nodes of another cluster respond. Otherwise waits until a quorum
+/// accepts this store, or no peer rejects it. Unresponsive peers do not block the start, because all nodes of a cluster
+/// may start at the same time.
 async fn poll_peers(
     state: &Arc<PeerState>,
     settings: &BootstrapSettings,
@@ -144,7 +147,7 @@ async fn poll_peers(
             return Ok(());
         }
         let why = handshakes.refusal.map(|refusal| refusal.detail).unwrap_or_default();
-        reported.say(format!("waiting to be let in: {why}"), &polled.members(own));
+        reported.say(format!("waiting for peers to accept this node: {why}"), &polled.members(own));
         tokio::time::sleep(settings.interval).await;
     }
 }
@@ -167,24 +170,24 @@ async fn take_step(
         }
         Step::Complete => {
             let promise = held_promise(view);
-            tracing::info!(cluster = %promise.cluster(), "the promised cluster exists");
+            tracing::info!(cluster = %promise.cluster(), "promised cluster was bootstrapped; adopting its genesis");
             return Ok(state.adopt(promise)?.is_ok());
         }
         Step::Release => {
             let promise = held_promise(view);
-            tracing::warn!(cluster = %promise.cluster(), "letting go of a genesis that cannot be");
+            tracing::warn!(cluster = %promise.cluster(), "releasing promise for a genesis that can never be adopted");
             return superseded(state.release(promise));
         }
         Step::Abandon => {
             let promise = held_promise(view);
             let proposer = &promise.proposer().name;
-            tracing::warn!(proposer, cluster = %promise.cluster(), "nobody founds the promised cluster; going on without it");
+            tracing::warn!(proposer, cluster = %promise.cluster(), "bootstrap proposer is gone; abandoning its genesis");
             return superseded(state.abandon(promise));
         }
         Step::Drive => return drive(state, held_promise(view), reported).await,
         Step::Propose(founders) => {
             let promise = make_genesis(founders, settings.domain.as_deref())?;
-            tracing::info!(cluster = %promise.cluster(), "asking all founders to promise a genesis");
+            tracing::info!(cluster = %promise.cluster(), "proposing genesis to the initial members");
             return superseded(state.propose(&promise));
         }
         Step::Wait(waiting) => reported.report(&waiting, &polled.unanswered),
@@ -199,7 +202,7 @@ fn held_promise(view: &FoundingView) -> &GenesisPromise {
     view.promise.as_ref().expect("only a view with a promise leads to this step")
 }
 
-/// A change that came too late is not a failure: the next poll shows what happened instead.
+/// Ignores a state change that lost a race: the next poll sees the new state.
 fn superseded(outcome: Result<(), StateError>) -> Result<bool, BootstrapError> {
     match outcome {
         Ok(()) | Err(StateError::Superseded) => Ok(true),
@@ -221,7 +224,8 @@ fn make_genesis(
     Ok(GenesisPromise::new(cluster, domain, now, founders)?)
 }
 
-/// As proposer: asks all founders for their promise, adopts once all have given it, then informs them.
+/// Runs the proposer's side: collects the promises of all initial members, adopts the genesis, and tells them to adopt
+/// it.
 async fn drive(
     state: &Arc<PeerState>,
     promise: &GenesisPromise,
@@ -238,15 +242,15 @@ async fn drive(
     let answers = asked.join_all().await;
     let missing: Vec<String> = answers.into_iter().filter_map(Result::err).collect();
     if !missing.is_empty() {
-        reported.say("waiting for the promises of other founders".to_owned(), &missing);
+        reported.say("waiting for the other initial members to promise the genesis".to_owned(), &missing);
         return Ok(false);
     }
-    // Adopted here first: while this node has only promised, no other has been asked to adopt.
+    // Adopt locally first, to keep the invariant that no peer adopts while the proposer has only promised.
     if let Err(refused) = state.adopt(promise)? {
-        tracing::warn!(detail = refused.detail, "the promise was withdrawn meanwhile");
+        tracing::warn!(detail = refused.detail, "failed to adopt genesis: the promise was withdrawn");
         return Ok(true);
     }
-    tracing::info!(cluster = %promise.cluster(), "all founders promised; the cluster is founded");
+    tracing::info!(cluster = %promise.cluster(), "bootstrapped cluster; all initial members promised the genesis");
     let mut reporting = JoinSet::new();
     for founder in others {
         let (state, promise) = (state.clone(), promise.clone());
@@ -256,7 +260,7 @@ async fn drive(
     Ok(true)
 }
 
-/// The genesis as sent to one founder, with a proof of the join secret made for this purpose.
+/// Connects to an initial member, and returns the encoded genesis with a join secret proof for this purpose.
 async fn connect_with_promise(
     state: &PeerState,
     founder: &Founder,
@@ -264,16 +268,16 @@ async fn connect_with_promise(
     purpose: Purpose,
 ) -> Result<(PeerClient<Channel>, Vec<u8>, Option<Proof>), String> {
     let Some(mut client) = probe::client(&founder.address) else {
-        return Err(format!("`{}` is no address", founder.address));
+        return Err(format!("invalid address `{}`", founder.address));
     };
     let bytes = promise.encode();
-    let challenge = probe::challenge(state, &mut client).await.ok_or("no answer")?.1;
+    let challenge = probe::challenge(state, &mut client).await.ok_or("no response")?.1;
     let statement = Statement::new(purpose, founder.store, &challenge).with(&bytes);
     let proof = state.local().credentials.prove_secret(&statement, &challenge);
     Ok((client, bytes, Some(proof)))
 }
 
-/// Asks one founder; the error says who did not promise and why.
+/// Requests the promise of one initial member. The error names the member and the reason.
 async fn ask_promise(
     state: &PeerState,
     founder: &Founder,
@@ -289,7 +293,7 @@ async fn ask_promise(
     let answer = match timeout(PROMISE_TIMEOUT, asking).await {
         Ok(Ok(answer)) => answer.into_inner().answer,
         Ok(Err(why)) => return fail(why),
-        Err(_) => return fail("no answer in time".to_owned()),
+        Err(_) => return fail("request timed out".to_owned()),
     };
     match answer {
         Some(promise_response::Answer::Promised(promised))
@@ -297,13 +301,13 @@ async fn ask_promise(
         {
             Ok(())
         }
-        Some(promise_response::Answer::Promised(_)) => fail("another store answers".to_owned()),
+        Some(promise_response::Answer::Promised(_)) => fail("the response came from a different store".to_owned()),
         Some(promise_response::Answer::Refusal(refusal)) => fail(refusal.detail),
-        None => fail("an empty answer".to_owned()),
+        None => fail("empty response".to_owned()),
     }
 }
 
-/// Asks one founder to adopt. If it is not reached, its own probes will show that the cluster exists.
+/// Asks one initial member to adopt the genesis. Best effort: its own probes also reveal that the cluster exists.
 async fn send_adopt(state: &PeerState, founder: &Founder, promise: &GenesisPromise) {
     let reporting = async {
         let reported = connect_with_promise(state, founder, promise, Purpose::Adopt).await;
@@ -313,8 +317,8 @@ async fn send_adopt(state: &PeerState, founder: &Founder, promise: &GenesisPromi
     };
     match timeout(PROMISE_TIMEOUT, reporting).await {
         Ok(Ok(_)) => {}
-        Ok(Err(why)) => tracing::info!(founder = founder.name, why, "not asked to adopt"),
-        Err(_) => tracing::info!(founder = founder.name, "did not adopt in time"),
+        Ok(Err(why)) => tracing::info!(founder = founder.name, why, "failed to send adopt request"),
+        Err(_) => tracing::info!(founder = founder.name, "adopt request timed out"),
     }
 }
 
@@ -335,7 +339,7 @@ async fn join(
     }
 }
 
-/// Makes the assigned membership durable, if it is in the cluster that was asked.
+/// Validates a join response, and persists the assigned membership.
 fn take_place(
     state: &PeerState,
     cluster: ClusterId,
@@ -348,7 +352,7 @@ fn take_place(
         is_reported && genesis.cluster() == cluster && joined.node_id != 0
     });
     let Some(genesis) = genesis else {
-        tracing::warn!(%cluster, "the answer to the request to join contradicts itself");
+        tracing::warn!(%cluster, "ignoring inconsistent join response");
         return Ok(false);
     };
     let joined = superseded(state.join(NodeId(joined.node_id), genesis))?;
@@ -366,18 +370,18 @@ impl WaitLog {
     fn report(&mut self, waiting: &WaitReason, unanswered: &[String]) {
         let text = match waiting {
             WaitReason::Founders { present } => {
-                format!("waiting for more founders; present with this node: {present}")
+                format!("waiting for more initial members; found {present}, including this node")
             }
             WaitReason::OtherNodes { unanswered } => {
-                format!("waiting for {unanswered} listed nodes that may be among the founders")
+                format!("waiting for {unanswered} unresponsive peers that may be initial members")
             }
             WaitReason::Proposer { name } => {
-                format!("waiting for node {name} to found the cluster")
+                format!("waiting for node {name} to bootstrap the cluster")
             }
-            WaitReason::Cluster => "waiting for the founders, to join their cluster".to_owned(),
+            WaitReason::Cluster => "waiting for the initial members to bootstrap the cluster before joining".to_owned(),
             WaitReason::SameName { name } => format!("two nodes are named {name}; rename one"),
             WaitReason::OtherExpect { name, expect } => {
-                format!("node {name} has BOOTSTRAP_EXPECT={expect}, this node another")
+                format!("node {name} has BOOTSTRAP_EXPECT={expect}, which differs from this node's value")
             }
         };
         self.say(text, unanswered);

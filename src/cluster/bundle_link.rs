@@ -1,11 +1,10 @@
-//! Links between trust bundles: the proof, made while the voters of one bundle still vote, that they vouch for the
-//! next. With them a node without a replica of `_system` finds its voters, as clients do: a majority of them can end
-//! this node, so a copy of the metadata from another node is not enough.
+//! Trust bundle links: proofs, made while one bundle's voters are still in office, that they endorse the next bundle.
 //!
-//! Owns how a link is made and checked before it is stored in the cluster metadata, and the question to the voters
-//! whether this node was removed. Must never store a link that a client could not follow: a broken chain of bundles can
-//! never be repaired once the voters' keys are gone. Nor take voters from anything else: the founders vouch for the
-//! first bundle.
+//! The links form a chain of trust that starts at the initial members. A node without a replica of `_system` follows
+//! the chain to find the current voters, as clients do. It cannot rely on a peer's copy of the metadata, because a
+//! quorum of these voters can stop the node permanently.
+//!
+//! A link is verified before it is stored, because a broken chain can never be repaired once the voters' keys are gone.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -32,30 +31,30 @@ use crate::transport::channels::NodeChannel;
 
 const PROOF_TIME_MAX: Duration = Duration::from_secs(5);
 const BUNDLES_TIME_MAX: Duration = Duration::from_secs(5);
-/// Pause before the voters are asked again whether this node was removed.
+/// Interval between requests to the voters to confirm that this node was removed.
 const QUESTION_PAUSE: Duration = Duration::from_secs(1);
-/// Pause before other nodes are asked again.
+/// Delay before peers are asked for newer bundles again.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// Why a link cannot be made, or is invalid.
+/// Why a link cannot be created, or is invalid.
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum BundleLinkError {
-    #[error("the directory's rows: {0}")]
+    #[error("failed to read metadata: {0}")]
     Rows(#[from] QueryError),
-    #[error("there is no trust bundle {sequence}, or none before it")]
+    #[error("trust bundle {sequence} or its predecessor does not exist")]
     NoBundle { sequence: u64 },
     /// A bundle or the link is malformed.
-    #[error("malformed: {0}")]
+    #[error("malformed trust bundle or link: {0}")]
     Malformed(#[from] DecodeError),
     /// The link does not verify under the previous bundle.
     #[error(transparent)]
     Refused(#[from] VerifyError),
-    #[error("the link leads to another bundle {sequence} than the directory's")]
+    #[error("the link proves a trust bundle {sequence} that differs from the one in the metadata")]
     OtherBundle { sequence: u64 },
-    #[error("no proof was made: {}", .0.message())]
+    #[error("proof request failed: {}", .0.message())]
     NoProof(#[from] Status),
-    #[error("this node's listener cannot be reached")]
+    #[error("failed to open a connection: invalid node address")]
     NoListener,
 }
 
@@ -88,8 +87,8 @@ pub fn check_link(reader: &StateReader, sequence: u64, link: &[u8]) -> Result<()
     if next == expected { Ok(()) } else { Err(BundleLinkError::OtherBundle { sequence }) }
 }
 
-/// Proves a stored bundle under a new signed checkpoint of this node, which leads the metadata shard. The proof is
-/// requested from this node's own listener, as a client would: there is one place that signs.
+/// Proves a stored bundle under a new signed checkpoint of this node, which must lead `_system`. The proof is requested
+/// from the node's own listener, as a client would, so that there is only one signing path.
 pub async fn make_link(
     access: &ClusterAccess,
     listen_addr: SocketAddr,
@@ -103,13 +102,13 @@ pub async fn make_link(
     Ok(link)
 }
 
-/// Asks a node for an entity of `_system` with a proof that its voters sign. Only the caller knows whose signatures count.
+/// Requests an entity of `_system` with a signed proof from a node. The caller must verify the signatures.
 pub(super) async fn prove(channel: NodeChannel, key: String) -> Result<Vec<u8>, BundleLinkError> {
     let request = proof_request(key, PROOF_TIME_MAX);
     Ok(LedgerClient::new(channel).verified_get(request).await?.into_inner().package)
 }
 
-/// The request for such a proof.
+/// Builds the request for a proof of an entity of `_system`.
 pub(crate) fn proof_request(key: String, time_max: Duration) -> Request<v1::VerifiedGetRequest> {
     let key = v1::verified_key::Key::Entity(key);
     let mut request = Request::new(v1::VerifiedGetRequest {
@@ -133,15 +132,15 @@ fn own_listener(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, listen.port())
 }
 
-/// Keeps the voters current for as long as the node runs.
+/// Tracks the current voters of `_system` for as long as the node runs.
 pub async fn follow_voters(access: ClusterAccess, peers: Arc<PeerState>, genesis: GenesisPromise) {
     let mut revisions = access.directory.subscribe();
     let mut known: Option<TrustBundle> = None;
     loop {
         let directory = &access.directory.copy;
         if !directory.holds_all_vaults() && access.directory.is_removed(access.identity.node) {
-            // One node's claim, and without replicas nobody contacts this node. The voters decide: a majority of them that
-            // turns this node away ends it.
+            // The removal is only one peer's claim, and no peer contacts a node without replicas. Ask the voters: the
+            // node stops if a quorum rejects it.
             let members = access.directory.members().into_iter().map(|one| one.address.clone());
             introduce(&peers, members.collect()).await;
             tokio::time::sleep(QUESTION_PAUSE).await;
@@ -149,13 +148,13 @@ pub async fn follow_voters(access: ClusterAccess, peers: Arc<PeerState>, genesis
         }
         let newest = directory.trust_bundle().map_or(0, |bundle| bundle.sequence);
         let is_behind = known.as_ref().is_none_or(|known| known.sequence < newest);
-        // The first bundle names the founders, which the genesis names as well.
+        // The first bundle lists the initial members, which are already known from the genesis.
         if !directory.holds_all_vaults() && newest > 1 && is_behind {
             known = newest_bundle(&access, &genesis, known, newest).await;
             if let Some(voters) = known.as_ref().and_then(|known| voters(directory, known))
                 && let Err(error) = peers.remember_voters(&voters)
             {
-                warn!(%error, "the directory's voters cannot be kept");
+                warn!(%error, "failed to persist the voters of _system");
             }
             if known.as_ref().is_none_or(|known| known.sequence < newest) {
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -168,8 +167,8 @@ pub async fn follow_voters(access: ClusterAccess, peers: Arc<PeerState>, genesis
     }
 }
 
-/// The newest bundle that the members can prove, at least until it is the one numbered `newest`; the known one if none
-/// proves more.
+/// Asks members for newer bundles until one proves sequence number `newest`. Returns the newest verified bundle, or
+/// `known` if none is newer.
 async fn newest_bundle(
     access: &ClusterAccess,
     genesis: &GenesisPromise,
@@ -181,15 +180,16 @@ async fn newest_bundle(
             break;
         }
         match follow_at(access, &member.address, genesis, known.clone()).await {
-            // One that has nothing newer may be behind, or lie.
+            // A member without a newer bundle may be stale or dishonest, so try the next one.
             Ok(newer) => known = newer.or(known),
-            Err(error) => debug!(node = member.id.0, %error, "no newer voters are proved here"),
+            Err(error) => debug!(node = member.id.0, %error, "failed to fetch newer trust bundles from peer"),
         }
     }
     known
 }
 
-/// The newest bundle among those that one node returns. `None` if there is no newer one.
+/// Fetches and verifies the bundle chain from one node. Returns the newest bundle, or `None` if none is newer than
+/// `known`.
 pub(super) async fn follow_at(
     access: &ClusterAccess,
     address: &str,
@@ -212,7 +212,7 @@ pub(super) async fn follow_at(
     Ok(newest.filter(|newest| newest.sequence > from_sequence))
 }
 
-/// The first bundle, if it has exactly the founders' keys and asks for a majority of them.
+/// Decodes the first bundle, and checks that it has exactly the initial members' keys and requires a majority of them.
 fn first_bundle(genesis: &GenesisPromise, bytes: &[u8]) -> Result<TrustBundle, BundleLinkError> {
     let bundle = TrustBundle::decode(bytes)?;
     let is_founder = |key: &[u8; 32]| genesis.founders().iter().any(|one| one.public_key == *key);
@@ -224,8 +224,8 @@ fn first_bundle(genesis: &GenesisPromise, bytes: &[u8]) -> Result<TrustBundle, B
     if is_first { Ok(bundle) } else { Err(BundleLinkError::OtherBundle { sequence: 1 }) }
 }
 
-/// The voters with their stores. A store is only another name of the key that signs: one that does not match is of no
-/// use.
+/// The bundle's voters with their store IDs. The store IDs need no verification: only signatures by the bundle's keys
+/// count.
 fn voters(directory: &Directory, bundle: &TrustBundle) -> Option<Vec<Voter>> {
     let voter = |voter: &ledger_proof::trust::BundleVoter| {
         let node = directory.node(voter.node)?;
@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_reaches_itself() {
+    fn own_listener_uses_loopback_for_wildcard_address() {
         let reached = |listen: &str| {
             let listen = listen.parse().expect("an address");
             own_listener(listen).to_string()

@@ -1,7 +1,7 @@
-//! Accepts background commands and questions from other nodes.
+//! The internal `Commands` gRPC service: control-plane proposals and state queries from peers.
 //!
-//! Owns the internal `Commands` service and which commands it takes: those that the cluster metadata is waiting for. Must
-//! never believe what a command reports about other nodes before they have confirmed it.
+//! It accepts only commands that the cluster metadata is waiting for. What a command claims about other nodes is
+//! confirmed with those nodes first.
 
 use ledger_proof::system_entity::{NodeState, SystemEntity as _, VaultState};
 use ledger_proto::internal::commands_server::Commands;
@@ -28,7 +28,7 @@ use super::commands::propose_here;
 use super::hand_over::confirm_release;
 use super::{described, quorum_recovery};
 
-/// Accepts commands from other nodes.
+/// Serves control-plane commands from peers.
 pub struct CommandService {
     access: ClusterAccess,
 }
@@ -54,7 +54,7 @@ impl Commands for CommandService {
         let answer = if !is_own {
             ProposeOutcome::OtherCluster
         } else if !self.is_due(&request) || !self.is_confirmed(&request).await {
-            // Also the answer if the metadata here is stale, so the sender retries.
+            // The local metadata may just be stale, so let the sender retry.
             ProposeOutcome::Retry
         } else {
             propose_here(&self.access, ShardId(request.group), request.command).await
@@ -96,8 +96,8 @@ impl CommandService {
         }
     }
 
-    /// True if the nodes concerned confirm what a command reports about them, or `_system` what it is for. Anybody can send
-    /// one, and replicas are deleted because of it.
+    /// True if the affected nodes confirm the command's claims, or `_system` confirms that the command is due. Any peer
+    /// can send a command, and commands cause replicas to be deleted.
     async fn is_confirmed(&self, request: &ProposeRequest) -> bool {
         let Ok(command) = Command::decode(&request.command) else { return false };
         if command.kind == CommandKind::ReleaseVault as u8 {
@@ -175,8 +175,8 @@ impl CommandService {
 }
 
 impl CommandService {
-    /// True if `_system` has recorded that the shard is to release the vault. Nobody would adopt another one, or the same one
-    /// after the decision.
+    /// True if `_system` has recorded that the shard must release the vault. A vault that is released outside a move,
+    /// or after the move's decision, would never be adopted.
     async fn is_to_release(&self, shard: ShardId, command: &Command<'_>) -> bool {
         let record = self.access.directory.copy.hand_over(shard);
         let Some(bytes) = record else { return false };
@@ -185,14 +185,14 @@ impl CommandService {
     }
 }
 
-/// True if the hand-over is not decided and the vault is one of its own, in this epoch.
+/// True if the move is undecided and includes the vault at this owner epoch.
 fn is_to_release(record: &HandOverEntity, command: &Command<'_>) -> bool {
     let (vault, owner_epoch) = (command.vault, command.owner_epoch);
     record.decision == HandOverDecision::Open
         && record.vaults.contains(&MovingVault { vault, owner_epoch })
 }
 
-/// True if the metadata gives the command's vault to this shard, in the command's epoch.
+/// True if the metadata assigns the command's vault to this shard, at the command's owner epoch.
 fn owns(directory: &Directory, shard: ShardId, command: &Command<'_>) -> bool {
     matches!(directory.vault(command.vault), VaultLookup::Known(entity)
         if (entity.shard, entity.owner_epoch) == (shard, command.owner_epoch))
@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_finished_by_its_own_shard_at_its_own_epoch_only() {
+    fn finish_change_requires_shard_member_and_current_epoch() {
         let replica = |node: u64, in_old_set, in_new_set| ShardReplica {
             in_old_set,
             in_new_set,
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn only_vaults_of_an_open_hand_over_are_released() {
+    fn release_requires_vault_of_undecided_move() {
         let moving = |number, epoch| MovingVault {
             vault: VaultRef::new(1, number),
             owner_epoch: OwnerEpoch(epoch),

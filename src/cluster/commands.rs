@@ -1,7 +1,8 @@
-//! Background commands: proposed here if this node leads the shard, else forwarded to the leader.
+//! Proposes control-plane commands: locally if this node leads the shard, otherwise through the leader's `Commands`
+//! service.
 //!
-//! Owns the client of the internal `Commands` service, and what must not be proposed on this node. Must never carry
-//! clients' transactions; those go through the api with their own deadlines and idempotency.
+//! Commands that would stop a replica are filtered out before they are proposed. Client transactions never take this
+//! path; they go through the API, with their own deadlines and idempotency.
 
 use std::time::Duration;
 
@@ -21,12 +22,12 @@ use super::ClusterAccess;
 use super::quorum_recovery::is_beyond_repair;
 use crate::shards::propose_own;
 
-/// Time limit for a command that another node applies.
+/// Timeout for a command that is forwarded to another node.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Encodes a metadata command as a log entry.
 pub fn system_entry(command: &SystemCommand) -> Vec<u8> {
-    let body = command.encode().expect("directory commands are checked before they are made");
+    let body = command.encode().expect("metadata commands are validated before they are encoded");
     let kind = CommandKind::System as u8;
     let (vault, owner_epoch) = (VaultRef::SYSTEM, FIRST_OWNER_EPOCH);
     Command { kind, vault, owner_epoch, body: &body }.encode()
@@ -39,12 +40,12 @@ pub async fn propose_system(
 ) -> Result<SystemResult, Refusal> {
     match propose_own(shards, ShardId::SYSTEM, system_entry(command)).await? {
         CommandResult::System(result) => Ok(result),
-        other => panic!("the metadata shard answered a directory command with {other:?}"),
+        other => panic!("unexpected result of a metadata command: {other:?}"),
     }
 }
 
-/// Proposes a command on the presumed leader of the shard. A node without a replica of the shard does not know its
-/// leader, so it asks one voter after the other. The outcome says whether to try again.
+/// Proposes a command on the presumed leader of the shard. A node without a replica of the shard may not know its
+/// leader, and then tries each voter in turn. The outcome says whether to retry.
 pub async fn propose_anywhere(
     access: &ClusterAccess,
     shard: ShardId,
@@ -87,8 +88,9 @@ async fn propose_at(
     let answer = client.propose(request).await;
     let outcome = answer.map_or(ProposeOutcome::NotLeader, |answer| answer.into_inner().outcome());
     if outcome == ProposeOutcome::NotLeader {
-        // The next attempt asks somebody else: it may have died with its shard hibernated. A node without a replica of the
-        // shard hears of no other leader, and would ask the same one for ever.
+        // Drop the hint, so that the next attempt tries another node: the leader may have died while its shard was
+        // hibernated. A node without a replica never learns of a new leader, and would otherwise retry the same one
+        // forever.
         access.leaders.suspect(shard, node);
     }
     outcome
@@ -111,8 +113,8 @@ pub(super) async fn propose_here(
     outcome(propose_own(&access.shards, shard, command).await)
 }
 
-/// True for the end of a vault that is damaged here, unless another node leads the shard. It would stop the replica, which
-/// may be the last one, or one of several copies of the last one.
+/// True if the command seals a vault that is corrupt locally, unless another node leads the shard. Applying it would
+/// stop this replica, which may be the last one or share the corruption with all others.
 fn is_end_of_damaged(access: &ClusterAccess, shard: ShardId, command: &Command<'_>) -> bool {
     if command.kind != CommandKind::SealVault as u8 {
         return false;
@@ -122,14 +124,14 @@ fn is_end_of_damaged(access: &ClusterAccess, shard: ShardId, command: &Command<'
     !is_led_elsewhere && block_in_place(|| access.reader.is_damaged(shard, command.vault))
 }
 
-/// True if a command would stop every replica of the shard, or the only one that is left.
+/// True if the command would stop every replica of the shard, or its only remaining one.
 fn would_stop(access: &ClusterAccess, shard: ShardId, command: &Command<'_>) -> bool {
     let is_adoption = command.kind == CommandKind::AdoptVault as u8;
     is_adoption && !is_adoptable(access, shard, command)
         || is_beyond_repair(access, shard, command.vault)
 }
 
-/// True if the shard can adopt the vault as it is here.
+/// True if the shard can adopt the vault in its local state.
 fn is_adoptable(access: &ClusterAccess, shard: ShardId, command: &Command<'_>) -> bool {
     let Ok(AdoptVault { released, .. }) = AdoptVault::decode(command.body) else { return false };
     access.reader.tip(command.vault).is_ok_and(|row| {

@@ -1,6 +1,6 @@
-//! Entities of `_system` that its voters have confirmed to this node.
+//! Cache of the metadata values that a quorum of `_system` has confirmed, and of the newest verified voters.
 //!
-//! Owns the memory of them, and of the newest voters that were proved. Must never ask a node; `signed_metadata` does.
+//! `signed_metadata` sends the requests and fills this cache.
 
 use std::collections::BTreeMap;
 
@@ -9,22 +9,22 @@ use parking_lot::Mutex;
 
 use crate::membership::GenesisPromise;
 
-/// Most confirmed values that are remembered. The next one makes room by dropping them all.
+/// Maximum number of cached values. The cache is cleared when it is full.
 const CONFIRMED_MAX: usize = 4_096;
 
-/// What the voters of `_system` have confirmed.
+/// Metadata values that a quorum of `_system` has confirmed.
 pub struct ConfirmedEntities {
-    /// Names the founders, who vouch for all later voters.
+    /// Lists the initial members, which are the root of trust for all later voters.
     pub(super) genesis: GenesisPromise,
-    /// The newest voters that were proved, if they were needed. Held during a question, so that nobody asks for the same
-    /// at the same time.
+    /// The newest verified trust bundle, fetched on demand. Locked during a confirmation, so that concurrent callers do
+    /// not send duplicate requests.
     pub(super) voters: tokio::sync::Mutex<Option<TrustBundle>>,
     /// The last confirmed value of each key.
     values: Mutex<BTreeMap<String, Vec<u8>>>,
 }
 
 impl ConfirmedEntities {
-    /// Nothing yet, for the cluster with these founders.
+    /// Creates an empty cache for the cluster with this genesis.
     pub fn new(genesis: GenesisPromise) -> ConfirmedEntities {
         ConfirmedEntities {
             genesis,

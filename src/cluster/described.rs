@@ -1,9 +1,9 @@
-//! What nodes have of shards and vaults, asked before `_system` records that a change of members ended, that replicas
-//! are gone, or a step that the vaults' shard has taken.
+//! Confirms a step with a quorum of the shard's voters before `_system` records it.
 //!
-//! Owns the questions, the answers, and how many must agree. Must never rely on the node that reports the end, nor on
-//! the shard's leader: by its word alone, the others would delete replicas that still vote, or leave a vault without an
-//! owner for ever, since nobody takes a recorded step again.
+//! The steps are a completed membership change, a destroyed replica (confirmed by its own node), and a vault's
+//! creation, deletion or adoption. Neither the reporting node nor the shard's leader is trusted alone. A recorded step
+//! is never repeated, so a false report could delete replicas that still vote, or leave a vault without an owner
+//! forever.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub(super) const SHARDS_DESCRIBED_MAX: usize = 64;
 const VAULTS_DESCRIBED_MAX: usize = HAND_OVER_VAULTS_MAX;
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// True if most of a shard's next voters confirm that its configuration is the next one, and nothing else.
+/// True if a quorum of the shard's new voters reports exactly the new, non-joint configuration.
 pub(super) async fn is_change_done(access: &ClusterAccess, entity: &ShardEntity) -> bool {
     let next = entity.replicas.iter().filter(|replica| replica.in_new_set);
     let mut voters: Vec<u64> = next.map(|replica| replica.replica_id.0).collect();
@@ -38,7 +38,7 @@ pub(super) async fn is_change_done(access: &ClusterAccess, entity: &ShardEntity)
     do_next_voters_confirm(access, entity, move |found| found.voters == voters).await
 }
 
-/// True if most of a shard's next voters are there and answer so.
+/// True if a quorum of the shard's new voters responds with a replica state that satisfies the predicate.
 pub(super) async fn do_next_voters_confirm(
     access: &ClusterAccess,
     entity: &ShardEntity,
@@ -74,7 +74,7 @@ pub(super) async fn are_gone(
     })
 }
 
-/// What a node has of each shard, in their order; `None` if it does not answer as it should.
+/// Requests a node's replica state for each shard, in order; `None` without a valid response.
 pub(super) async fn ask_replicas(
     access: &ClusterAccess,
     node: NodeId,
@@ -98,17 +98,17 @@ pub(super) async fn ask_replicas(
     (replicas.len() == shards.len()).then_some(replicas)
 }
 
-/// Answers another node. Errors if it belongs to another cluster or asks for too much.
+/// Handles `DescribeReplicas`. Errors if the sender belongs to another cluster or lists too many shards.
 pub(super) fn answer_replicas(
     access: &ClusterAccess,
     request: &DescribeReplicasRequest,
 ) -> Result<Vec<DescribedReplica>, Status> {
     if request.cluster_id != access.identity.cluster.0 {
-        return Err(Failure::field("cluster_id", "names another cluster").into());
+        return Err(Failure::field("cluster_id", "belongs to a different cluster").into());
     }
     let count = request.groups.len();
     if count > SHARDS_DESCRIBED_MAX {
-        let problem = format!("has {count} groups, and {SHARDS_DESCRIBED_MAX} are allowed");
+        let problem = format!("has {count} shards; the limit is {SHARDS_DESCRIBED_MAX}");
         return Err(Failure::field("groups", problem).into());
     }
     let shards: Vec<ShardId> = request.groups.iter().copied().map(ShardId).collect();
@@ -136,13 +136,13 @@ fn describe(access: &ClusterAccess, shards: &[ShardId]) -> Vec<DescribedReplica>
     shards.iter().map(one).collect()
 }
 
-/// What a shard has done with a vault, as its replicas show it.
+/// The expected state of a vault after its shard has applied a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct VaultStep {
     pub(super) vault: VaultRef,
     /// The vault has this owner epoch, or a later one.
     pub(super) owner_epoch: OwnerEpoch,
-    /// The vault is deleted as well.
+    /// True if the vault must also be deleted.
     pub(super) is_deleted: bool,
 }
 
@@ -152,7 +152,7 @@ impl VaultStep {
     }
 }
 
-/// True if most voters of the shard have applied all of these steps.
+/// True if a quorum of the shard's voters has applied all of these steps.
 pub(super) async fn are_taken(access: &ClusterAccess, shard: ShardId, steps: &[VaultStep]) -> bool {
     let Some(entity) = access.directory.copy.shard(shard) else { return false };
     let voters = VoterSets::of(&entity);
@@ -169,7 +169,7 @@ pub(super) async fn are_taken(access: &ClusterAccess, shard: ShardId, steps: &[V
     do_enough_agree(answers, |nodes| voters.has_majority(nodes)).await
 }
 
-/// What a node has of each vault; `None` if it does not answer.
+/// Requests a node's state of each vault; `None` if it does not respond.
 async fn ask_vaults(
     access: &ClusterAccess,
     node: NodeId,
@@ -196,23 +196,23 @@ async fn ask_vaults(
     Some(answer.ok()?.ok()?.into_inner().vaults)
 }
 
-/// Answers another node. Errors if this node does not know it, or if it asks for too much.
+/// Handles `DescribeVaults`. Errors if the sender is not a known member or lists too many vaults.
 pub(super) async fn answer_vaults(
     access: &ClusterAccess,
     request: &DescribeVaultsRequest,
 ) -> Result<Vec<DescribedVault>, Status> {
     if !access.knows(&request.cluster_id, &request.store_id) {
-        return Err(Failure::field("store_id", "is that of no node of this cluster").into());
+        return Err(Failure::field("store_id", "does not belong to a member of this cluster").into());
     }
     let count = request.vaults.len();
     if count > VAULTS_DESCRIBED_MAX {
-        let problem = format!("has {count} vaults, and {VAULTS_DESCRIBED_MAX} are allowed");
+        let problem = format!("has {count} vaults; the limit is {VAULTS_DESCRIBED_MAX}");
         return Err(Failure::field("vaults", problem).into());
     }
-    // Rows that are behind say less than is true, and never more.
+    // Stale rows can only under-report progress, so responding without catching up is safe.
     let shard = ShardId(request.group);
     if let Err(problem) = catch_up(access, shard).await {
-        debug!(shard = request.group, problem, "vaults are described as they are here");
+        debug!(shard = request.group, problem, "failed to catch up; describing vaults from possibly stale local state");
     }
     let describe = |asked: &VaultNumber| {
         let vault = VaultRef::new(asked.namespace, asked.vault);
@@ -221,7 +221,7 @@ pub(super) async fn answer_vaults(
                 owner_epoch: row.owner_epoch.0,
                 is_deleted: row.status.is_deleted(),
             },
-            // Its row is here and damaged. Each vault began with this epoch.
+            // The vault's row exists but is corrupt. Every vault has at least this owner epoch.
             Err(QueryError::Fault(fault)) if !is_passing(&fault.to_string()) => {
                 DescribedVault { owner_epoch: FIRST_OWNER_EPOCH.0, is_deleted: false }
             }
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_is_seen_in_rows_of_its_epoch_or_a_later_one() {
+    fn step_is_seen_at_same_or_later_owner_epoch() {
         let step = |is_deleted| VaultStep {
             vault: VaultRef::new(1, 1),
             owner_epoch: OwnerEpoch(4),

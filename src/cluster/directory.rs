@@ -1,8 +1,8 @@
-//! Keeps this node's copy of the cluster metadata current, and serves it to nodes without a replica of `_system`.
+//! Keeps the local metadata cache current, and serves the metadata to nodes without a replica of `_system`.
 //!
-//! Owns the copy's progress, from the local replica of `_system` once it can be read, else from another node; and which
-//! store may use the name of a registered node. Safety must never depend on the copy: it may be stale, the owner check
-//! is not.
+//! The cache follows the local replica of `_system` once that is readable, and a peer otherwise. This module also
+//! registers joining nodes. The cache may be stale, so safety must never depend on it; shards check vault ownership
+//! themselves.
 
 mod cache;
 mod joining;
@@ -49,31 +49,31 @@ use crate::shards::read_index;
 use crate::transport::channels::endpoint;
 use crate::transport::forwarding_proof::MemberPass;
 
-/// Messages of a stream that may be queued for a slow node.
+/// Maximum number of deltas queued for a slow peer.
 const DELTAS_QUEUED_MAX: usize = 16;
 /// Entities in one page of a full read.
 const PAGE_ITEMS: usize = 1_000;
-/// Pause before another node is asked again.
+/// Delay between retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Time limit for another node's answer about a vault.
+/// Timeout for a vault lookup on a peer.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
-/// Pause between polls of the local replica when no block is announced.
+/// Interval between polls of the local replica when no block is announced.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause between two questions whether a node that was away knows enough.
+/// Interval between checks whether a restarted node has caught up with `_system`.
 const SETTLING_PAUSE: Duration = Duration::from_millis(20);
 
-/// Why the cluster metadata cannot be read here.
+/// Why the local metadata cannot be read.
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum DirectoryError {
-    #[error("the directory's rows: {0}")]
+    #[error("failed to read metadata: {0}")]
     Rows(#[from] QueryError),
-    #[error("the directory's content: {0}")]
+    #[error("failed to apply metadata: {0}")]
     Content(#[from] ContentError),
 }
 
 impl DirectoryCache {
-    /// Waits until something is so, which is asked at once and after every change of this copy. False if the time runs out.
+    /// Waits until the predicate holds, checking it now and after every change of the cache. Returns false on timeout.
     pub async fn wait_until(&self, time_max: Duration, is_so: impl Fn() -> bool) -> bool {
         let mut revisions = self.subscribe();
         let so = async {
@@ -84,7 +84,7 @@ impl DirectoryCache {
         tokio::time::timeout(time_max, so).await.is_ok()
     }
 
-    /// Asks nodes with a replica of `_system` for a vault's owner and caches it. False if none could be asked.
+    /// Looks up a vault on the replicas of `_system` and caches it. Returns false if none of them responded.
     pub async fn lookup_vault(&self, vault: VaultRef) -> bool {
         let shard = self.copy.shard(ShardId::SYSTEM);
         let voters = shard.iter().flat_map(|shard| shard.replicas.iter());
@@ -96,14 +96,14 @@ impl DirectoryCache {
                     return true;
                 }
                 Ok((_, None)) => return true,
-                Err(error) => debug!(address, %error, "a vault cannot be looked up here"),
+                Err(error) => debug!(address, %error, "failed to look up vault on peer"),
             }
         }
         false
     }
 }
 
-/// A client for the metadata of another node, with the proof that a member asks.
+/// Connects to a peer's metadata service, with this node's membership token.
 async fn connect(
     address: &str,
     pass: &MemberPass,
@@ -146,8 +146,8 @@ impl LocalSource {
     }
 }
 
-/// Follows the cluster metadata for as long as the node runs: from other nodes, first at `addresses`, until this node
-/// has a readable replica that is not behind the copy; then from that.
+/// Follows the cluster metadata for as long as the node runs: from peers, starting with `addresses`, until the local
+/// replica is readable and has caught up with the cache, and then from that replica.
 pub async fn follow(
     cache: Arc<DirectoryCache>,
     local: LocalSource,
@@ -170,19 +170,19 @@ pub async fn follow(
     }
 }
 
-/// Waits until the local replica can be read, then copies everything from it.
+/// Waits until the local replica is readable and current, then loads the whole cache from it.
 async fn take_over(cache: &DirectoryCache, local: &LocalSource) {
     loop {
         tokio::time::sleep(RETRY_PAUSE).await;
         let tip = local.reader.tip(VaultRef::SYSTEM).map_or(0, |tip| tip.height);
-        // One that has left its shard can still be read.
+        // A replica that was removed from its shard is still readable, so check its membership as well.
         let status = local.shards.status(ShardId::SYSTEM);
         let is_attached = status.is_some_and(|status| is_attached(&status));
         if !local.is_readable() || !is_attached || tip == 0 {
             continue;
         }
         if tip < cache.revision() {
-            // Either the replica is behind, or another node made the copy's revision up: then it would never get there.
+            // Either the replica is behind, or a peer forged the cache's revision, which the replica would never reach.
             if read_index(&local.shards, ShardId::SYSTEM, POLL_INTERVAL).await.is_err() {
                 continue;
             }
@@ -194,9 +194,9 @@ async fn take_over(cache: &DirectoryCache, local: &LocalSource) {
             Ok((revision, entities)) => match cache.take_all_vaults(revision, &entities) {
                 Ok(true) => return,
                 Ok(false) => {}
-                Err(error) => warn!(%error, "the directory's replica makes no sense"),
+                Err(error) => warn!(%error, "failed to load metadata from the local replica"),
             },
-            Err(error) => debug!(%error, "the directory's replica cannot be read yet"),
+            Err(error) => debug!(%error, "local metadata replica is not readable yet"),
         }
     }
 }
@@ -208,7 +208,7 @@ async fn follow_local(cache: Arc<DirectoryCache>, local: LocalSource) {
         // While a snapshot is being installed, the rows are not a consistent state.
         let caught_up = if local.is_readable() { catch_up(&cache, &local.reader) } else { Ok(()) };
         if let Err(error) = caught_up {
-            warn!(%error, "the directory's replica cannot be read; trying again");
+            warn!(%error, "failed to read the local metadata replica; retrying");
             tokio::time::sleep(RETRY_PAUSE).await;
             continue;
         }
@@ -220,7 +220,7 @@ async fn follow_local(cache: Arc<DirectoryCache>, local: LocalSource) {
     }
 }
 
-/// Notes when the copy has everything that `_system` had decided. Never returns.
+/// Marks the cache as settled once it includes everything that `_system` has committed. Never returns.
 async fn settle(cache: &DirectoryCache, local: &LocalSource) {
     while !cache.copy.is_settled() {
         if read_index(&local.shards, ShardId::SYSTEM, POLL_INTERVAL).await.is_ok()
@@ -234,7 +234,7 @@ async fn settle(cache: &DirectoryCache, local: &LocalSource) {
     std::future::pending().await
 }
 
-/// Updates the copy to the tip of the local replica.
+/// Advances the cache to the tip of the local replica.
 fn catch_up(cache: &DirectoryCache, reader: &StateReader) -> Result<(), DirectoryError> {
     #[cfg(feature = "failpoints")]
     fail::fail_point!("directory::stale", |_| Ok(()));
@@ -251,7 +251,7 @@ fn catch_up(cache: &DirectoryCache, reader: &StateReader) -> Result<(), Director
         let next = if have == 0 { None } else { changes_of_block(reader, have + 1).ok() };
         match next {
             Some(changes) => cache.take(have, have + 1, changes)?,
-            // At the beginning, and after a snapshot that lacks the blocks in between.
+            // Do a full load at startup, and after a snapshot that skipped the blocks in between.
             None => {
                 let (revision, entities) = read_all(reader, true)?;
                 cache.take_all(revision, &entities)?;
@@ -260,7 +260,7 @@ fn catch_up(cache: &DirectoryCache, reader: &StateReader) -> Result<(), Director
     }
 }
 
-/// Every entity of the local replica, all at one revision; those of single vaults only if requested.
+/// Reads all entities of the local replica at one revision. Per-vault entities are included only if requested.
 fn read_all(
     reader: &StateReader,
     with_vaults: bool,
@@ -316,7 +316,7 @@ pub struct LocalDirectory {
 }
 
 impl LocalDirectory {
-    /// The service for this node's own replica, if it has one. `peers` knows which nodes are alive.
+    /// Creates the service for the local replica, if there is one. `peers` tracks which nodes are alive.
     pub fn new(
         cache: Arc<DirectoryCache>,
         source: LocalSource,
@@ -325,7 +325,7 @@ impl LocalDirectory {
         LocalDirectory { cache, source, peers, joining: tokio::sync::Mutex::default() }
     }
 
-    /// True if the local replica can be read and has not left its shard.
+    /// True if the local replica is readable and still a member of its shard.
     fn has_replica(&self) -> bool {
         self.source.is_readable() && self.cache.copy.holds_all_vaults()
     }
@@ -339,22 +339,22 @@ impl DirectoryService for LocalDirectory {
 
     async fn follow(&self, from_revision: u64, log_epoch: u64) -> Result<DirectoryStream, Failure> {
         if !self.has_replica() {
-            return Err(Failure::NotReady { what: "no replica of the directory here".to_owned() });
+            return Err(Failure::NotReady { what: "no local metadata replica".to_owned() });
         }
         if !self.cache.copy.is_settled() {
             return Err(Failure::not_ready(ACCESS_UNKNOWN));
         }
         let (sender, receiver) = mpsc::channel(DELTAS_QUEUED_MAX);
         let (source, cache) = (self.source.clone(), self.cache.clone());
-        // The revisions of a log that lost its end do not lead to those of this one.
+        // Revisions from another log epoch are not comparable, so send the full metadata.
         let from_revision = if log_epoch == cache.log_epoch() { from_revision } else { 0 };
         tokio::spawn(async move {
             let sending = send_deltas(&source.reader, &source.feed, from_revision, &sender);
             tokio::select! {
                 sent = sending => if let Err(error) = sent {
-                    warn!(%error, "the metadata cannot be sent to another node");
+                    warn!(%error, "failed to stream metadata to peer");
                 },
-                // What follows from here on would stand still.
+                // The replica gets no more updates, so end the stream.
                 () = cache.replica_left() => {}
             }
         });
@@ -363,7 +363,7 @@ impl DirectoryService for LocalDirectory {
 
     async fn lookup_vault(&self, vault: VaultRef) -> Result<LookupVaultResponse, Failure> {
         if !self.has_replica() {
-            return Err(Failure::NotReady { what: "no replica of the directory here".to_owned() });
+            return Err(Failure::NotReady { what: "no local metadata replica".to_owned() });
         }
         let key = vault_key(vault);
         let entity = self
@@ -410,7 +410,7 @@ async fn send_deltas(
         } else {
             match changes_of_block(reader, have + 1) {
                 Ok(changes) => (have + 1, changes),
-                // Blocks that old are not kept here, so send everything.
+                // The block is no longer retained, so send the full metadata.
                 Err(_) => {
                     full = true;
                     read_all(reader, false)?

@@ -1,8 +1,8 @@
-//! The cluster's feature level: the rules under which log entries are proposed and applied. An operator raises it once
-//! all nodes support the next one, so that nodes of two releases can run together during an update.
+//! The cluster's feature level: the version of the rules under which log entries are proposed and applied.
 //!
-//! Owns how this node follows the level in the cluster metadata. Must never propose under a higher level than that. A
-//! new command or rule may be used only once [`of_cluster`] has reached its level.
+//! An operator raises it once all nodes support the next level, so that two releases can run side by side during a
+//! rolling upgrade. It has the role of the cluster version in etcd. A node never proposes above the level in the
+//! metadata, and a new command or rule may be used only once [`of_cluster`] has reached its level.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tracing::{error, info, warn};
 use super::ClusterAccess;
 use crate::membership::PeerState;
 
-/// Pause before the voters of `_system` are asked again for a level that they did not confirm.
+/// Delay before an unconfirmed level is checked with the voters of `_system` again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The highest feature level that this node supports: that of its build, unless a test simulates another build.
@@ -27,7 +27,7 @@ pub fn known() -> u16 {
     FEATURE_LEVEL
 }
 
-/// The cluster's feature level, according to this copy of the metadata.
+/// The cluster's feature level, according to the cached metadata.
 pub fn of_cluster(directory: &Directory) -> u32 {
     level_of(directory.cluster().as_deref())
 }
@@ -36,7 +36,7 @@ fn level_of(cluster: Option<&ClusterEntity>) -> u32 {
     cluster.map_or(0, |cluster| cluster.feature_level).max(FEATURE_LEVEL_MIN.into())
 }
 
-/// True if members of shards may change, according to this copy of the metadata.
+/// True if the cluster's feature level allows shard membership changes.
 pub fn is_elastic(directory: &Directory) -> bool {
     of_cluster(directory) >= ELASTIC_LEVEL.into()
 }
@@ -49,8 +49,8 @@ pub async fn run(access: ClusterAccess, peers: Arc<PeerState>) {
         let cluster = access.directory.copy.cluster();
         let level = level_of(cluster.as_deref());
         if level != followed {
-            // Without a replica of `_system` it is one node's word. Entries of a level that other nodes do not know would stop
-            // the shards that this node leads.
+            // Without a replica of `_system`, the level is only one peer's claim. Entries of a level that other nodes
+            // do not support would stop the shards that this node leads.
             let is_confirmed = match &cluster {
                 Some(cluster) => access.confirms(CLUSTER_KEY, &cluster.encode()).await,
                 None => false,
@@ -59,7 +59,7 @@ pub async fn run(access: ClusterAccess, peers: Arc<PeerState>) {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
-            info!(feature_level = level, before = followed, "the cluster's feature level changed");
+            info!(feature_level = level, before = followed, "cluster feature level changed");
             follow(&access, &peers, level);
             followed = level;
         }
@@ -69,20 +69,20 @@ pub async fn run(access: ClusterAccess, peers: Arc<PeerState>) {
     }
 }
 
-/// Proposes under this level from now on. If this build does not support it, the node stops, but only if it has its own
-/// replica of `_system`: a copy comes from a single other node, which could be wrong.
+/// Proposes under this level from now on. If the build does not support it, the node stops, but only if it has its own
+/// replica of `_system`: metadata from a single peer could be wrong.
 fn follow(access: &ClusterAccess, peers: &PeerState, level: u32) {
     if access.directory.copy.holds_all_vaults()
         && let Err(error) = peers.remember_feature_level(level)
     {
-        warn!(%error, "the cluster's feature level cannot be stored or used");
+        warn!(%error, "failed to persist or apply the cluster feature level");
     }
     match u16::try_from(level) {
         Ok(level) if level <= known() => access.shards.set_feature_level(level),
         _ => error!(
             feature_level = level,
             known = known(),
-            "the cluster needs a newer release on this node"
+            "cluster feature level is not supported by this build; upgrade this node"
         ),
     }
 }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_was_never_raised_has_the_lowest_level() {
+    fn feature_level_defaults_to_minimum() {
         let directory = Directory::new(VaultScope::All);
         assert_eq!(of_cluster(&directory), 2, "the metadata is still empty");
         for (revision, recorded, level) in [(1, 1, 2), (2, 2, 2), (3, 3, 3)] {

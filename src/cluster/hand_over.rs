@@ -1,7 +1,7 @@
-//! Hand-overs of vaults between two shards on the same nodes, driven by the leader of `_system`.
+//! Vault moves: ownership transfers of vaults between two shards on the same nodes, driven by the leader of `_system`.
 //!
-//! Owns one task for each recorded hand-over. The record is all that a task starts from, so whoever leads next goes on
-//! where another stopped. Must never keep anything that the next leader would miss.
+//! One task runs for each move that is recorded in `_system`. The record is a task's only state, so the next leader can
+//! resume any move.
 
 mod confirm;
 mod drive;
@@ -25,14 +25,14 @@ pub(super) use confirm::catch_up;
 pub use request::{MoveError, MoveOutcome, hand_over, rehearse};
 pub(super) use request::{StoredEntities, adopted_bytes, check_accepted, measure_pause};
 
-/// Pause between checks when nothing changes.
+/// Interval between checks when nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A hand-over whose record has not changed for this long is stalled. Each step normally takes milliseconds.
+/// A move whose record has not changed for this long is stalled. Each step normally takes milliseconds.
 const STALL_TIME: Duration = Duration::from_secs(5);
-/// Most hand-overs that are driven at the same time; the others follow. Some may wait for a shard that has no leader.
+/// Maximum number of moves that are driven concurrently; the others wait. Some may be blocked on a leaderless shard.
 pub(super) const HAND_OVERS_MAX: usize = 256;
 
-/// Drives every recorded hand-over to its end, while this node leads `_system`. Runs until the task is aborted.
+/// Drives every recorded move to completion while this node leads `_system`. Runs until the task is aborted.
 pub async fn run(access: ClusterAccess) {
     let mut revisions = access.directory.subscribe();
     let mut tasks = SideTasks::default();
@@ -44,12 +44,12 @@ pub async fn run(access: ClusterAccess) {
                         tasks.begin(record.source, drive::drive(access.clone(), record));
                     }
                 }
-                Err(error) => warn!(%error, "the hand-overs in progress cannot be read"),
+                Err(error) => warn!(%error, "failed to read vault moves in progress"),
             }
         }
         tokio::select! {
             _ = revisions.changed() => {}
-            // A panic ends this service, which then starts again from the records.
+            // A panic restarts this service, which resumes from the records.
             () = tasks.ended() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
@@ -60,7 +60,7 @@ pub(super) fn leads_system(access: &ClusterAccess) -> bool {
     access.leaders.leader(ShardId::SYSTEM) == Some(access.identity.node)
 }
 
-/// The entities under a prefix in this node's replica of `_system`: those that fit into one page.
+/// The first page of entities under a prefix in the local replica of `_system`.
 fn entities(reader: &StateReader, prefix: &str) -> Result<Vec<Entity>, QueryError> {
     let vault = VaultRef::SYSTEM;
     let query = EntityQuery { vault, prefix, at_height: None, time_s: 0, include_expired: true };
@@ -82,12 +82,12 @@ fn hand_overs(reader: &StateReader) -> Result<Vec<HandOverEntity>, QueryError> {
     recorded(reader, HAND_OVER_PREFIX)
 }
 
-/// The shards that give vaults away or get some, according to this node's replica of `_system`. Their members stay.
+/// The source and target shards of all moves in the local replica of `_system`. Their membership must not change.
 pub(super) fn involved_shards(reader: &StateReader) -> Result<BTreeSet<ShardId>, QueryError> {
     Ok(hand_overs(reader)?.iter().flat_map(|one| [one.source, one.target]).collect())
 }
 
-/// The hand-over in which a shard gives vaults away, according to this node's replica of `_system`.
+/// The move out of this shard, according to the local replica of `_system`.
 pub(super) fn recorded_of(
     reader: &StateReader,
     source: ShardId,
@@ -96,8 +96,8 @@ pub(super) fn recorded_of(
     entity.map(|item| HandOverEntity::decode(&item.value)).transpose().map_err(damaged)
 }
 
-/// The number of vaults in a stalled hand-over from this shard, according to this node's replica of `_system`. `None` if
-/// there is no such hand-over. `now_ns` is Unix time.
+/// The number of vaults in a stalled move out of this shard, according to the local replica of `_system`; `None` if
+/// there is no stalled move. `now_ns` is Unix time.
 pub fn stalled_vaults(reader: &StateReader, source: ShardId, now_ns: u64) -> Option<usize> {
     let entity = reader.entity(VaultRef::SYSTEM, &hand_over_key(source)).ok()??;
     let (changed, _) = reader.block_header(VaultRef::SYSTEM, entity.version).ok()?;
@@ -106,7 +106,7 @@ pub fn stalled_vaults(reader: &StateReader, source: ShardId, now_ns: u64) -> Opt
     (age >= STALL_TIME).then_some(record.vaults.len())
 }
 
-/// The error of a record that does not decode.
+/// Maps a record's decode error to a corruption error.
 fn damaged(_: ledger_proof::DecodeError) -> QueryError {
-    ledger_proof::ReadFault::Corrupt { what: "the record of moving vaults is malformed" }.into()
+    ledger_proof::ReadFault::Corrupt { what: "vault move record is malformed" }.into()
 }

@@ -1,6 +1,6 @@
-//! Questions that most of several nodes must answer with yes.
+//! Quorum checks over concurrent requests to peers.
 //!
-//! Owns when enough have answered. Must never wait for the others then.
+//! A check returns as soon as a quorum has agreed, without waiting for the remaining peers.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 
 use crate::membership::is_majority;
 
-/// The voters of a shard. While its members change there are two sets, and who is still being added is in one of them: the
-/// remaining voters alone can be too few to be most of anything.
+/// The voter sets of a shard: one, or two during a membership change. Incoming replicas count in the new set, because
+/// the remaining voters alone may be too few for any quorum.
 #[derive(Clone, Debug)]
 pub(super) struct VoterSets(Vec<Vec<NodeId>>);
 
@@ -20,17 +20,17 @@ impl VoterSets {
         VoterSets(shard.voter_sets())
     }
 
-    /// Everybody in them.
+    /// The nodes of all sets.
     pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
         self.0.iter().flatten().copied().collect()
     }
 
-    /// True if these nodes are most of one set: nobody else can have a majority against them.
+    /// True if these nodes are a quorum of at least one set, so that no joint quorum can exist without them.
     pub(super) fn has_majority_in_one(&self, nodes: &BTreeSet<NodeId>) -> bool {
         self.majorities(nodes).any(|is_majority| is_majority)
     }
 
-    /// True if these nodes are most of each set, as for a decision of the shard.
+    /// True if these nodes are a quorum of every set, as a commit in the shard requires.
     pub(super) fn has_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
         self.majorities(nodes).all(|is_majority| is_majority)
     }
@@ -41,7 +41,7 @@ impl VoterSets {
     }
 }
 
-/// True once those who answer with yes are `enough`. The others are not waited for then.
+/// Returns true as soon as the nodes that agree satisfy `enough`.
 pub(super) async fn do_enough_agree(
     mut answers: JoinSet<(NodeId, bool)>,
     enough: impl Fn(&BTreeSet<NodeId>) -> bool,
@@ -58,7 +58,7 @@ pub(super) async fn do_enough_agree(
     false
 }
 
-/// True once more than half of `count` nodes answer with yes. The others are not waited for then.
+/// Returns true as soon as more than half of `count` nodes agree.
 pub(super) async fn do_most_agree(mut answers: JoinSet<bool>, count: usize) -> bool {
     let mut confirmed = 0;
     while let Some(answer) = answers.join_next().await {
@@ -75,12 +75,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_that_is_being_added_does_not_make_the_others_too_few() {
+    fn voter_sets_count_quorum_per_set_during_change() {
         let sets = |sets: &[&[u64]]| {
             VoterSets(sets.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect())
         };
         let nodes = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
-        // Node 5 is down, and node 2 takes the place of node 4.
+        // Node 5 is down, and node 2 replaces node 4.
         let changing = sets(&[&[1, 2, 5], &[1, 4, 5]]);
         assert_eq!(changing.nodes(), nodes(&[1, 2, 4, 5]));
         assert!(changing.has_majority_in_one(&nodes(&[1, 4])));
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_majority_is_not_kept_waiting_and_half_is_none() {
+    async fn quorum_check_returns_early_and_rejects_tie() {
         let asked = |answers: &[Option<bool>]| {
             let mut asked = JoinSet::new();
             for answer in answers.iter().copied() {

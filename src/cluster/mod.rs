@@ -1,7 +1,6 @@
-//! The cluster as this node sees and maintains it: how a node gets in, the metadata, and the steps that follow from it.
+//! The control plane of a node: bootstrap, the metadata cache, and the controllers that act on the metadata.
 //!
-//! Owns this node's copy of the metadata and every change that a node makes to it by itself. Must never depend on that
-//! copy for safety: shards check the owner of a vault again.
+//! The cache may be stale, so safety never depends on it: shards check vault ownership themselves.
 
 mod access;
 pub mod bootstrap;

@@ -1,7 +1,7 @@
-//! Places replicas and leaders: takes the reports of all nodes, and proposes what [`ledger_router::planner`] plans.
+//! Runs the placement planner: collects node reports, and proposes the changes that [`ledger_router::planner`] plans.
 //!
-//! Owns what the leader of `_system` remembers for that, from the beginning of its term to its end. Must never decide
-//! anything itself, nor act on a node that does not lead `_system`.
+//! It is active only on the leader of `_system`, and its state lasts for one leadership term. All placement decisions
+//! are made in the router crate.
 
 mod clock;
 mod preferences;
@@ -34,12 +34,12 @@ use preferences::Preferences;
 pub use snapshot::ClusterSnapshot;
 
 const SHARDS_REPORTED_MAX: usize = 10_000;
-/// A new leader of `_system` tells nobody who should lead shards before this time.
+/// A new leader of `_system` sends no leader preferences for this long.
 const PREFERS_AFTER: Duration = Duration::from_secs(75);
-/// While the metadata does not change, one plan is skipped for every so many shards: each plan looks at all of them.
+/// While the metadata is unchanged, one plan is skipped per this many shards, because each plan visits all shards.
 const SHARDS_PER_SKIPPED_PLAN: usize = 2_000;
 
-/// The planner of a node, which works while the node leads `_system`.
+/// The planner service of a node. Active only while the node leads `_system`.
 pub struct ClusterPlanner {
     access: ClusterAccess,
     node_lost_after: Duration,
@@ -48,10 +48,10 @@ pub struct ClusterPlanner {
     term: Mutex<Option<LeadershipTerm>>,
 }
 
-/// What a leader of `_system` remembers.
+/// The planner's state for one leadership term of `_system`.
 struct LeadershipTerm {
     term: u64,
-    /// When it was last used.
+    /// When this state was last used.
     seen_at: Duration,
     began_at: Duration,
     reports: ReportTable,
@@ -61,16 +61,16 @@ struct LeadershipTerm {
 }
 
 impl LeadershipTerm {
-    /// True if what is remembered still counts. A process that stood still has heard nobody meanwhile, and would take every
-    /// node for lost.
+    /// True if the state is still valid. A process that was paused has received no reports, and would consider every
+    /// node lost.
     fn goes_on(&self, term: u64, now: Duration, node_lost_after: Duration) -> bool {
         self.term == term && now.saturating_sub(self.seen_at) < node_lost_after / 2
     }
 }
 
 impl ClusterPlanner {
-    /// The planner of a node. A node that was silent for `node_lost_after` loses its replicas. A hot shard is split from
-    /// `split_writes` writes a second on; `None` for never.
+    /// Creates the service. A node's replicas are replaced after it has been unresponsive for `node_lost_after`. Hot
+    /// shards are split at `split_writes` writes per second; `None` disables splits.
     pub fn new(
         access: &ClusterAccess,
         node_lost_after: Duration,
@@ -80,7 +80,7 @@ impl ClusterPlanner {
         ClusterPlanner { access, node_lost_after, split_writes, clock, term }
     }
 
-    /// Calls `read` with what is remembered, if this node leads `_system`.
+    /// Calls `read` with the state of the current term, if this node leads `_system`.
     fn with_term<T>(&self, read: impl FnOnce(Duration, &mut LeadershipTerm) -> T) -> Option<T> {
         let leader = self.access.shards.leader(ShardId::SYSTEM);
         let term = leader.filter(|(role, ..)| *role == Role::Leader).map(|(_, term, _)| term);
@@ -106,7 +106,7 @@ impl ClusterPlanner {
         Some(read(now, known))
     }
 
-    /// Takes the report of a node, which the caller has identified.
+    /// Handles a node's report. The caller must have authenticated the node.
     pub fn take(&self, node: NodeId, request: &ReportRequest) -> ReportResponse {
         let directory = &self.access.directory.copy;
         let leader = self.access.shards.leader(ShardId::SYSTEM).and_then(|(.., leader)| leader);
@@ -125,7 +125,8 @@ impl ClusterPlanner {
                 }
                 false
             };
-            // Before that, no node has been there for long enough to be preferred. Nodes keep the last answer.
+            // Earlier in the term, no node has reported for long enough to be preferred. Nodes keep their last
+            // preferences.
             let preferred = match now.saturating_sub(term.began_at) >= PREFERS_AFTER {
                 true => term.preferences.tell(node, &led, &term.plan.preferred, &shards),
                 false => Vec::new(),
@@ -137,7 +138,7 @@ impl ClusterPlanner {
 
     /// Plans and proposes for as long as the node runs.
     pub async fn run(self: Arc<ClusterPlanner>) {
-        // One at most.
+        // At most one split runs at a time.
         let mut splits = JoinSet::new();
         let (mut planned_revision, mut skipped) = (0, 0);
         loop {
@@ -168,27 +169,27 @@ impl ClusterPlanner {
         }
     }
 
-    /// Lets shards rest whose vaults move, so that they are measured anew.
+    /// Restarts the cooldown of shards whose vaults are moving, so that their load is measured again.
     fn disturb(&self, shards: impl IntoIterator<Item = ShardId>) {
         self.with_term(|now, term| {
             shards.into_iter().for_each(|shard| term.reports.disturb(now, shard));
         });
     }
 
-    /// Proposes what is planned. Returns the shard that is to be split.
+    /// Plans once and proposes the changes. Returns the shard to split, if any.
     async fn step(&self, snapshot: Arc<ClusterSnapshot>) -> Option<ShardLoad> {
         let planned = snapshot.clone();
-        // Hundreds of milliseconds in a large cluster.
+        // Planning takes hundreds of milliseconds in a large cluster.
         let planning = tokio::task::spawn_blocking(move || plan(&planned.view()));
         let plan = planning.await.expect("the planner does not panic");
         let changes = plan.changes.clone();
         let before = self.with_term(|_, term| std::mem::replace(&mut term.plan, plan.clone()));
         for obstacle in &plan.obstacles {
             if before.as_ref().is_some_and(|before| !before.obstacles.contains(obstacle)) {
-                warn!(%obstacle, "replicas are not where they should be");
+                warn!(%obstacle, "replica placement is blocked");
             }
         }
-        // Should one be missing here, the directory refuses the change.
+        // If a shard is missing from this set, `_system` rejects the change.
         let moving = hand_over::involved_shards(&self.access.reader).unwrap_or_default();
         self.disturb(moving.iter().copied());
         let is_due = |change: &&ReplicaChange| {
@@ -200,7 +201,7 @@ impl ClusterPlanner {
         for node in snapshot.empty_nodes(self.node_lost_after) {
             let retire = SystemCommand::RetireNode(RetireNode { node });
             if self.command(&retire).await {
-                info!(node = node.0, "a decommissioned node has nothing left on it and is removed");
+                info!(node = node.0, "removed decommissioned node after it was drained");
             }
         }
         plan.split.filter(|hot| !moving.contains(&hot.shard))
@@ -212,21 +213,21 @@ impl ClusterPlanner {
         let ReplicaChange { shard, epoch, add, remove, reason, bytes } = change;
         let remove: Vec<_> = remove.iter().map(|voter| voter.replica_id).collect();
         let (shard, epoch, add) = (*shard, *epoch, add.clone());
-        info!(shard = shard.0, ?add, ?remove, ?reason, bytes, "replicas of a shard change");
+        info!(shard = shard.0, ?add, ?remove, ?reason, bytes, "changing shard replicas");
         let command = ChangeReplicas { shard, epoch, add, remove };
         self.command(&SystemCommand::ChangeReplicas(command)).await;
     }
 
-    /// True if the command took effect. The next plan is made on what the directory has then, so nothing is retried.
+    /// Returns true if the command took effect. Never retries, because the next plan starts from the current metadata.
     async fn command(&self, command: &SystemCommand) -> bool {
         match propose_system(&self.access.shards, command).await {
             Ok(SystemResult::Refused(refusal)) => {
-                info!(%refusal, "the directory has changed since the plan");
+                info!(%refusal, "planned change was rejected; the metadata changed since planning");
                 false
             }
             Ok(_) => true,
             Err(refusal) => {
-                info!(?refusal, "a planned change was not applied");
+                info!(?refusal, "failed to propose planned change");
                 false
             }
         }
@@ -238,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_that_stood_still_begins_anew() {
+    fn term_state_resets_after_process_pause_or_new_term() {
         let seen_at = Duration::from_secs(1_000);
         let term = LeadershipTerm {
             term: 7,

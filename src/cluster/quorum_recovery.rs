@@ -1,8 +1,8 @@
-//! Shards that lost their majority for good, and go on with one replica.
+//! Quorum recovery: a shard that has permanently lost its quorum continues from one surviving replica.
 //!
-//! Owns what is left of them, which replica goes on, and the steps on its node and on its shard's leader. All steps follow
-//! from the record in `_system` and from the vaults' rows, so any of them can be repeated. Must never let a replica go on
-//! alone whose shard has a leader.
+//! It is comparable to `--force-new-cluster` in etcd, but per shard. The surviving replica becomes the only voter, and
+//! its leader then reopens the vaults in a new log epoch. All steps are derived from the record in `_system` and from
+//! the vaults' rows, so they are idempotent. A replica is never forced to continue alone while its shard has a leader.
 
 mod adopting;
 mod closed_vaults;
@@ -27,17 +27,17 @@ pub(super) use reopening::is_confirmed;
 
 pub use survivors::{LostShard, Survivor, lost_shards, recover_directory};
 
-/// Pause between checks while a shard recovers.
+/// Interval between checks while a shard recovers.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest pause between two attempts to open vaults.
+/// Maximum backoff between attempts to reopen vaults.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// A shard has lost its majority only if its replica has sought a leader in vain for this many ticks: several elections.
+/// A replica is forced to continue alone only after this many ticks without a leader, which covers several elections.
 const LEADERLESS_TICKS: u32 = 100;
 
-/// Takes this node's part in every recovery, for as long as the node runs. One that waits for a node delays no other.
+/// Runs this node's part of every recovery, for as long as the node runs. Recoveries proceed independently.
 pub async fn run(access: ClusterAccess, tick: Duration) {
     let mut revisions = access.directory.subscribe();
-    // By the epoch as well: a shard may lose its majority again before its recovery has ended.
+    // Keyed by epoch as well, because a shard may lose its quorum again during its recovery.
     let mut leaderless: BTreeMap<(ShardId, u64), Instant> = BTreeMap::new();
     let mut tasks = SideTasks::default();
     loop {
@@ -69,13 +69,13 @@ pub async fn run(access: ClusterAccess, tick: Duration) {
                 return;
             },
             () = tokio::time::sleep(POLL_INTERVAL), if !recoveries.is_empty() => {}
-            // A panic ends this service, which then starts again from the records.
+            // A panic restarts this service, which resumes from the records.
             () = tasks.ended() => {}
         }
     }
 }
 
-/// Takes the steps of a shard's leader, as long as this node leads it and the recovery is recorded.
+/// Reopens the shard's vaults, for as long as this node leads it and the recovery is recorded.
 async fn lead(access: ClusterAccess, recovery: RecoveryEntity) {
     let mut pause = POLL_INTERVAL;
     while recovery_of(&access, recovery.shard) == Some(recovery)
@@ -83,7 +83,7 @@ async fn lead(access: ClusterAccess, recovery: RecoveryEntity) {
     {
         reopen(&access, &recovery).await;
         tokio::time::sleep(pause).await;
-        // Each time all rows are read, and what is left may wait for an operator.
+        // Back off, because each attempt reads all vault rows, and the remaining work may need an operator.
         pause = (2 * pause).min(PAUSE_MAX);
     }
 }
@@ -93,19 +93,19 @@ fn recovery_of(access: &ClusterAccess, shard: ShardId) -> Option<RecoveryEntity>
     recoveries.into_iter().find(|recovery| recovery.shard == shard)
 }
 
-/// Lets the replica here go on, if `_system` wants that.
+/// Forces the local replica to become the only voter, once `_system` confirms the recovery.
 async fn go_on_alone(access: ClusterAccess, recovery: RecoveryEntity) {
     let RecoveryEntity { shard, replica_id, epoch, log_epoch } = recovery;
     if !access.confirms(&recovery_key(shard), &recovery.encode()).await {
         return;
     }
-    // The answer may have taken a while.
+    // Check again, because the confirmation may have taken a while.
     if access.shards.status(shard).is_none_or(|status| status.leader.is_some()) {
         return;
     }
     warn!(
         shard = shard.0,
-        "this shard lost its majority for good, and goes on with the replica here"
+        "forcing quorum recovery: the local replica becomes the shard's only voter"
     );
     access.shards.recover_quorum(QuorumRecovery { shard, replica_id, epoch, log_epoch });
 }

@@ -1,8 +1,8 @@
-//! Reconciles the actual state with the cluster metadata: replicas on this node, members of shards, and vaults.
+//! Reconciliation loop: brings local replicas, shard membership and vaults in line with the cluster metadata.
 //!
-//! Owns no state except its running tasks: every step is derived from the metadata again and is idempotent, so that any
-//! node can continue where another stopped. Must never delete anything but replicas with a confirmed tombstone, nor let
-//! one shard wait for another.
+//! Like a Kubernetes controller, it is level-triggered. Every step is derived from the metadata and is idempotent, so
+//! any node can resume where another stopped. Steps that wait for a peer run in separate tasks, so that shards do not
+//! block each other. Only replicas with a confirmed tombstone are ever deleted.
 
 mod members;
 pub mod removed_replicas;
@@ -30,41 +30,41 @@ use crate::lifecycle::scan_schedule::ScanSchedule;
 use crate::membership::record::Voter;
 use crate::membership::{GenesisPromise, PeerState};
 
-/// Pause between checks when nothing changes.
+/// Interval between checks when nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause between checks while the members of a shard change: each step is an entry of the shard's log.
+/// Interval between checks during a membership change, in which each step is one entry of the shard's log.
 const POLL_INTERVAL_AT_CHANGE: Duration = Duration::from_millis(50);
 
-/// What this node tells or asks the leader of `_system` beside everything else.
+/// The key of a background request to `_system`. At most one runs per key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Subject {
     Members(ShardId),
-    /// Replicas that are destroyed.
+    /// The report of destroyed replicas.
     Tombstones,
 }
 
-/// What a scan of the shards has left to do.
+/// The work that remains after a scan of the shards.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Backlog {
     /// Nothing, until the metadata or a replica changes.
     None,
     /// A step must be repeated or checked.
     Pending,
-    /// The members of a shard are changing.
+    /// A membership change is in progress.
     MembersChanging,
 }
 
 /// Reconciles one node with its cluster.
 pub struct Reconciler {
-    /// The cluster.
+    /// Handles to the local shards, the metadata and peers.
     pub access: ClusterAccess,
-    /// The settings with which this node founds a cluster, and its own listener.
+    /// The settings with which this node bootstraps a cluster, and its listen address.
     pub config: Config,
     /// The store in which new replicas are created.
     pub store: Arc<Store>,
-    /// This node's standing.
+    /// This node's membership state.
     pub peers: Arc<PeerState>,
-    /// What the founders promised.
+    /// The cluster's genesis.
     pub genesis: GenesisPromise,
 }
 
@@ -104,11 +104,11 @@ impl Reconciler {
         }
     }
 
-    /// Takes the steps that need a look at every shard. `leads` is true on the leader of `_system`.
+    /// Runs the steps that need a scan of all shards. `leads` is true on the leader of `_system`.
     async fn scan_shards(&self, leads: bool, reports: &mut SideTasks<Subject>) -> Backlog {
         let access = &self.access;
         let mut backlog = self.start_replicas(reports).max(members::name_members(access, reports));
-        // Nodes of the release before do not know the log entries that change members.
+        // Nodes of the previous release do not support the log entries for membership changes.
         if !feature_level::is_elastic(&access.directory.copy) {
             return backlog;
         }
@@ -118,7 +118,7 @@ impl Reconciler {
         backlog.max(members::follow_directory(access, self.config.listen_addr, reports))
     }
 
-    /// Has the tombstones of destroyed replicas removed, once the cluster's feature level allows it.
+    /// Reports destroyed replicas so that their tombstones are removed, once the cluster's feature level allows it.
     fn report_destroyed(&self, reports: &mut SideTasks<Subject>) {
         if !feature_level::is_elastic(&self.access.directory.copy) {
             return;
@@ -130,7 +130,7 @@ impl Reconciler {
         }
     }
 
-    /// The first command of the metadata shard, from the genesis that all founders promised.
+    /// The first command of `_system`, built from the genesis.
     fn found_command(&self) -> BootstrapCluster {
         let genesis = &self.genesis;
         let founders = genesis.founders().iter();
@@ -158,7 +158,7 @@ impl Reconciler {
         u8::try_from(self.config.replication_factor).expect("the setting is at most 7")
     }
 
-    /// Stores the addresses of the other nodes for a start at which no configured one answers.
+    /// Persists the peers' addresses, as a fallback for a start at which no configured address responds.
     fn remember_addresses(&self, remembered: &mut Vec<(NodeId, String)>) {
         let addresses = self.access.directory.addresses(self.access.identity.node);
         if addresses.is_empty() || addresses == *remembered {
@@ -166,12 +166,12 @@ impl Reconciler {
         }
         match self.peers.remember_addresses(&addresses) {
             Ok(()) => *remembered = addresses,
-            Err(error) => warn!(%error, "addresses of other nodes cannot be kept"),
+            Err(error) => warn!(%error, "failed to persist peer addresses"),
         }
     }
 
-    /// Stores the voters of the metadata shard, and stops this node if it was removed. Relies only on the local replica
-    /// of the metadata, which a majority has written; a copy from another node is only that node's claim.
+    /// Persists the voters of `_system`, and stops this node if it was removed. Relies only on the local replica of
+    /// `_system`, which a quorum has written; metadata from a peer is unverified.
     fn check_membership(&self) {
         let directory = &self.access.directory.copy;
         if !directory.holds_all_vaults() {
@@ -194,7 +194,7 @@ impl Reconciler {
             return;
         };
         if let Err(error) = self.peers.remember_voters(&voters) {
-            warn!(%error, "the directory's voters cannot be kept");
+            warn!(%error, "failed to persist the voters of _system");
         }
     }
 
@@ -214,7 +214,7 @@ impl Reconciler {
             let (Some(ours), None) = (ours, self.access.shards.status(shard.id)) else { continue };
             backlog = Backlog::Pending;
             if !members::is_certain(&self.access, &shard) {
-                // A replica that nobody asked for would keep the right one away.
+                // Confirm first: a replica created from forged metadata would block the real one.
                 let task = members::confirm(self.access.clone(), shard.clone());
                 tasks.begin(Subject::Members(shard.id), task);
                 continue;
@@ -222,16 +222,16 @@ impl Reconciler {
             let record = first_record(&shard, ours);
             match create_shard(&self.store, &record, &[]) {
                 Ok(()) => {
-                    info!(shard = shard.id.0, replica_id = ours.replica_id.0, "shard created");
+                    info!(shard = shard.id.0, replica_id = ours.replica_id.0, "created local replica");
                     self.access.shards.start(record);
                     if leads_first(&shard, ours) {
                         self.access.shards.campaign(shard.id);
                     }
                 }
-                // It runs already, or is about to: its rows existed at boot. Or the node had the shard before, and that
-                // replica is not destroyed yet.
+                // Either the replica existed at boot and is running or starting, or an earlier replica of the shard on
+                // this node is not destroyed yet.
                 Err(BootError::Exists { .. }) => {}
-                Err(error) => warn!(shard = shard.id.0, %error, "a shard cannot be created"),
+                Err(error) => warn!(shard = shard.id.0, %error, "failed to create local replica"),
             }
         }
         backlog
@@ -248,8 +248,8 @@ impl Reconciler {
         vaults::begin(vault_tasks, &self.access, directory);
     }
 
-    /// Creates the next of the shards with which the cluster was founded. Their number comes from the metadata, so that
-    /// any leader resumes after a timeout or an election. Later shards are created by operators.
+    /// Creates the next batch of the cluster's initial shards. Their count comes from the metadata, so that any leader
+    /// can resume after a timeout or an election.
     async fn create_first_shards(&self) {
         let count = cluster_setting(&self.access.reader, DATA_SHARDS_KEY).unwrap_or(0);
         let Ok(count) = u32::try_from(count) else { return };
@@ -268,13 +268,12 @@ impl Reconciler {
     }
 }
 
-/// The initial boot record of a replica without rows here.
+/// The boot record of a new local replica.
 ///
-/// A shard begins with the voters that its entity was created with, and every founding replica must begin with exactly
-/// these. So only the original entity may be used for that: its epoch is 1 and no replica was added. A replica that
-/// sees a later one begins with an empty configuration and gets a snapshot; so does a founding replica that was offline
-/// until then. To begin as a voter of the current configuration, at the start of the log, would be to vote for a
-/// history that the shard never had.
+/// All initial replicas of a shard must start with exactly the same voters, so only the original entity (epoch 1, no
+/// added replica) may seed the configuration. A replica that sees a later entity starts with an empty configuration and
+/// receives a snapshot, even if it is an initial replica that was offline until then. Starting at the beginning of the
+/// log with the current voters would vote for a history that the shard never had.
 fn first_record(shard: &ShardEntity, ours: &ShardReplica) -> ReplicaBoot {
     let table = shard.replicas.iter();
     let table = table.map(|one| Replica { replica_id: one.replica_id, node: one.node }).collect();
@@ -285,7 +284,7 @@ fn first_record(shard: &ShardEntity, ours: &ShardReplica) -> ReplicaBoot {
     }
 }
 
-/// True for the voter that a new shard prefers as its leader: by number, so that leaders are spread.
+/// True for the voter that campaigns first in a new shard. It is chosen by shard ID, so that leaders are spread.
 fn leads_first(shard: &ShardEntity, ours: &ShardReplica) -> bool {
     let place = shard.id.0 % shard.replicas.len() as u64;
     let place = usize::try_from(place).expect("below a length");
@@ -295,11 +294,11 @@ fn leads_first(shard: &ShardEntity, ours: &ShardReplica) -> bool {
 async fn system(access: &ClusterAccess, command: &SystemCommand) {
     match propose_system(&access.shards, command).await {
         Ok(SystemResult::Refused(refusal)) => {
-            warn!(%refusal, "the directory refused a command of its own leader");
+            warn!(%refusal, "metadata command was rejected by _system");
         }
         Ok(_) => {}
         // Leadership changed or the disk is slow; the next check finds the remaining work.
-        Err(refusal) => info!(?refusal, "a directory command was not applied"),
+        Err(refusal) => info!(?refusal, "failed to propose metadata command; will retry"),
     }
 }
 
@@ -317,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn each_of_the_first_shards_is_led_by_another_voter() {
+    fn initial_leaders_rotate_over_voters() {
         let replicas: Vec<ShardReplica> = (1..=3).map(|number| replica(number, false)).collect();
         let leaders = |id| -> Vec<u64> {
             let shard = ShardEntity { id: ShardId(id), epoch: 1, replicas: replicas.clone() };
@@ -328,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_shard_as_it_was_made_is_founded() {
+    fn boot_record_has_voters_only_for_original_entity() {
         let shard = |epoch, replicas: Vec<ShardReplica>| {
             let entity = ShardEntity { id: ShardId(3), epoch, replicas };
             first_record(&entity, &entity.replicas[0])

@@ -23,7 +23,8 @@ impl Redundancy {
     /// Reads the setting. `None` on a node without a replica of `_system`.
     pub fn read(reader: &StateReader, directory: &Directory) -> Option<Redundancy> {
         let factor = replication_factor(reader).filter(|_| directory.holds_all_vaults())?;
-        // Removed nodes stay in the metadata, so this tells a deliberate single node from the survivor of a larger cluster.
+        // Removed nodes stay in the metadata, so this distinguishes a single-node cluster from the survivor of a larger
+        // one.
         let was_always_alone = directory.nodes().len() == 1;
         Some(Redundancy { factor: if was_always_alone { 1 } else { factor } })
     }
@@ -51,7 +52,7 @@ impl Redundancy {
     }
 }
 
-/// The cluster's replication factor. `None` before the cluster is founded.
+/// The cluster's replication factor. `None` before the cluster is bootstrapped.
 pub(super) fn replication_factor(reader: &StateReader) -> Option<usize> {
     let factor = usize::try_from(cluster_setting(reader, REPLICATION_FACTOR_KEY)?).ok()?;
     Some(factor.clamp(1, REPLICATION_FACTOR_MAX))

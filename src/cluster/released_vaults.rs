@@ -1,8 +1,8 @@
-//! Deletes what is left here of vaults that a shard gave up and that live elsewhere now.
+//! Garbage collection of the local rows of vaults that have moved to other nodes.
 //!
-//! A vault changes its shard where its rows are. If the new shard leaves this node before it has adopted the vault here, no
-//! replica owns these rows any more. Owns for how long that must have been so. Must never delete them because a single
-//! node says where the vault is, nor while the vault could still be adopted here.
+//! A vault changes shards in place. If the new shard leaves this node before it has adopted the vault locally, no
+//! replica owns the rows any more. They are deleted after a grace period, once the vault can no longer be adopted
+//! locally and a quorum of `_system` has confirmed its new location.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,12 +17,12 @@ use tracing::{info, warn};
 
 use super::ClusterAccess;
 
-/// Time between two scans of the vaults' rows.
+/// Interval between scans of the vault rows.
 const SCAN_INTERVAL: Duration = Duration::from_secs(300);
-/// The vault must have been elsewhere for this long: a new replica of its shard may be on its way here.
+/// Grace period before the rows are deleted. A replica of the vault's new shard may still be added to this node.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
-/// Deletes the rows of vaults that live elsewhere, for as long as the node runs.
+/// Deletes the rows of moved vaults, for as long as the node runs.
 pub async fn run(access: ClusterAccess) {
     let mut left_over = LeftOver::default();
     loop {
@@ -37,10 +37,10 @@ pub async fn run(access: ClusterAccess) {
             };
             query::each_vault(&reader.view(), add).map(|()| released)
         });
-        let released = match scanning.await.expect("looking at rows does not panic") {
+        let released = match scanning.await.expect("the scan does not panic") {
             Ok(released) => released,
             Err(error) => {
-                warn!(%error, "the vaults' rows cannot be looked through for released ones");
+                warn!(%error, "failed to scan for released vaults");
                 continue;
             }
         };
@@ -57,7 +57,7 @@ pub async fn run(access: ClusterAccess) {
                 && access.had(&shard_key(shard.id), &shard.encode()).await
             {
                 let (from, to) = (row.owner.0, shard.id.0);
-                info!(%vault, from, to, "what is left here of a vault that lives elsewhere goes");
+                info!(%vault, from, to, "deleting local data of moved vault");
                 let (shard, owner_epoch) = (row.owner, row.owner_epoch);
                 access.shards.delete_released(ReleasedVault { vault, shard, owner_epoch });
             }
@@ -65,7 +65,7 @@ pub async fn run(access: ClusterAccess) {
     }
 }
 
-/// The vault and its shard according to this node's copy of the metadata, if the vault cannot be adopted here any more.
+/// The cached entities of the vault and its shard, if the vault can no longer be adopted locally.
 async fn place_elsewhere(
     access: &ClusterAccess,
     vault: VaultRef,
@@ -80,7 +80,7 @@ async fn place_elsewhere(
     is_elsewhere(access.identity.node, row, (&entity, &shard)).then(|| (entity, (*shard).clone()))
 }
 
-/// True if the vault has a later owner than its row, and that one has no replica on the node.
+/// True if the vault has a later owner than its row says, and that shard has no replica on the node.
 fn is_elsewhere(
     node: NodeId,
     row: &VaultRow,
@@ -93,12 +93,12 @@ fn is_elsewhere(
         && shard.replica_on(node).is_none()
 }
 
-/// Since when vaults have been elsewhere without a pause.
+/// Tracks since when each vault has continuously been on other nodes.
 #[derive(Default)]
 struct LeftOver(BTreeMap<VaultRef, Instant>);
 
 impl LeftOver {
-    /// Notes what is elsewhere now, and returns what has been for long enough.
+    /// Records the vaults that are on other nodes now, and returns those whose grace period has passed.
     fn update(&mut self, now: Instant, elsewhere: impl Iterator<Item = VaultRef>) -> Vec<VaultRef> {
         let since = |vault: VaultRef| (vault, self.0.get(&vault).copied().unwrap_or(now));
         self.0 = elsewhere.map(since).collect();
@@ -118,7 +118,7 @@ mod tests {
     const VAULT: VaultRef = VaultRef { namespace: NamespaceId(1), vault: VaultId(2) };
 
     #[test]
-    fn a_vault_is_elsewhere_once_a_later_owner_has_no_replica_here() {
+    fn vault_is_elsewhere_once_later_owner_has_no_local_replica() {
         let row = vault_row(1, 4);
         let released = VaultRow { is_released: true, ..row.clone() };
         let is_elsewhere = |row: &VaultRow, owner, epoch, node| {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_stay_until_the_vault_was_elsewhere_for_ten_minutes_without_a_pause() {
+    fn rows_are_kept_for_uninterrupted_grace_period() {
         let (mut left_over, start) = (LeftOver::default(), Instant::now());
         let mut after = |seconds, is_elsewhere: bool| {
             let vaults = is_elsewhere.then_some(VAULT).into_iter();

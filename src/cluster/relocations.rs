@@ -1,7 +1,8 @@
-//! Relocations: vaults that go to a shard on other nodes, driven by the leader of `_system`.
+//! Vault relocation: moves vaults to a shard on other nodes, driven by the leader of `_system`.
 //!
-//! Owns the steps that follow from each record: hand-overs, and the end. In between the planner moves the replicas of the
-//! transit shard. Must never keep anything that the next leader would miss.
+//! The vaults move to a transit shard on the source's nodes, the planner moves that shard's replicas to the target's
+//! nodes, and the vaults then move to the target. Every step is derived from the record in `_system`, so the next
+//! leader can resume any relocation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,29 +26,29 @@ use super::hand_over::{
 };
 use super::side_tasks::SideTasks;
 
-/// Pause between two steps of a relocation, and between looks at the records.
+/// Interval between two steps of a relocation, and between reads of the records.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause after a hand-over that could not begin.
+/// Retry delay after a vault move that could not start.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// For how long a hand-over is waited for. It goes on by itself.
+/// How long a step waits for its vault move. The move continues after this timeout.
 const HAND_OVER_TIME_MAX: Duration = Duration::from_secs(10);
 
-const _: () = assert!(RELOCATIONS_MAX <= HAND_OVERS_MAX, "all are read as one page");
+const _: () = assert!(RELOCATIONS_MAX <= HAND_OVERS_MAX, "all relocations must fit in one page");
 
-/// How far a relocation is.
+/// The stage of a relocation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum RelocationStage {
-    /// The transit shard is to get the vaults.
+    /// The vaults are moving to the transit shard.
     Departure,
-    /// The replicas of the transit shard are to go to the nodes of the target.
+    /// The replicas of the transit shard are moving to the nodes of the target.
     Transfer,
-    /// The target is to get the vaults.
+    /// The vaults are moving to the target.
     Arrival,
-    /// The transit shard is to be removed.
+    /// The transit shard is being removed.
     End,
 }
 
-/// Takes every recorded relocation to its end, while this node leads `_system`. Runs until the task is aborted.
+/// Drives every recorded relocation to completion while this node leads `_system`. Runs until the task is aborted.
 pub async fn run(access: ClusterAccess) {
     let reading = access.clone();
     let records = move || {
@@ -55,14 +56,14 @@ pub async fn run(access: ClusterAccess) {
             return Vec::new();
         }
         recorded(&reading.reader).unwrap_or_else(|error| {
-            warn!(%error, "the relocations in progress cannot be read");
+            warn!(%error, "failed to read relocations in progress");
             Vec::new()
         })
     };
     take_steps(records, move |record| take_step(access.clone(), record)).await;
 }
 
-/// Takes the next step of every relocation, again and again. One that waits for a node delays no other.
+/// Repeatedly runs the next step of every relocation. A relocation that waits for a node delays no other.
 async fn take_steps<S>(
     records: impl Fn() -> Vec<RelocationEntity>,
     step: impl Fn(RelocationEntity) -> S,
@@ -78,7 +79,7 @@ async fn take_steps<S>(
                 tokio::time::sleep(POLL_INTERVAL).await;
             });
         }
-        // A panic ends this service, which then starts again from the records.
+        // A panic restarts this service, which resumes from the records.
         tokio::select! {
             () = tasks.ended() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -99,15 +100,15 @@ async fn take_step(access: ClusterAccess, relocation: RelocationEntity) {
             let end = SystemCommand::EndRelocation(EndRelocation { transit });
             match propose_system(&access.shards, &end).await {
                 Ok(SystemResult::Refused(refusal)) => {
-                    info!(transit = transit.0, %refusal, "the end of a relocation waits");
+                    info!(transit = transit.0, %refusal, "cannot finish relocation yet; will retry");
                 }
-                // The directory looks through the vaults, some at a time.
+                // `_system` is still checking the vaults, in batches.
                 Ok(SystemResult::ShardClosing { .. }) => {}
-                Ok(_) => info!(transit = transit.0, "vaults have arrived on other nodes"),
-                Err(refusal) => info!(?refusal, "the end of a relocation was not applied"),
+                Ok(_) => info!(transit = transit.0, "finished vault relocation"),
+                Err(refusal) => info!(?refusal, "failed to propose the end of a relocation; will retry"),
             }
         }
-        Err(fault) => warn!(transit = transit.0, %fault, "a relocation waits"),
+        Err(fault) => warn!(transit = transit.0, %fault, "failed to determine the next relocation step"),
     }
 }
 
@@ -115,11 +116,11 @@ async fn take_hand_over(access: &ClusterAccess, begin: BeginHandOver, pause_max:
     let (from, to) = (begin.source.0, begin.target.0);
     match hand_over(access, begin, (pause_max, HAND_OVER_TIME_MAX)).await {
         Ok(outcome) if outcome.owner.0 == to => {
-            info!(from, to, "vaults are on their way to other nodes");
+            info!(from, to, "completed vault move for relocation");
         }
-        Ok(_) => info!(from, to, "vaults wait, as a node did not confirm their release"),
+        Ok(_) => info!(from, to, "relocation delayed: a node did not confirm the vault release"),
         Err(problem) => {
-            info!(from, to, %problem, "vaults wait on their way to other nodes");
+            info!(from, to, %problem, "relocation delayed: failed to move vaults; will retry");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -130,7 +131,7 @@ fn recorded(reader: &StateReader) -> Result<Vec<RelocationEntity>, QueryError> {
     hand_over::recorded(reader, RELOCATION_PREFIX)
 }
 
-/// The relocation that has one of the vaults, according to this node's replica of `_system`.
+/// The relocation that includes one of the vaults, according to the local replica of `_system`.
 pub fn find(
     reader: &StateReader,
     vaults: &[VaultRef],
@@ -139,13 +140,13 @@ pub fn find(
     Ok(recorded(reader)?.into_iter().find(is_meant))
 }
 
-/// The shard to which a transit shard brings vaults; `None` for all others.
+/// The target of the relocation that uses this transit shard; `None` for any other shard.
 pub fn relocation_target(reader: &StateReader, transit: ShardId) -> Option<ShardId> {
     let entity = reader.entity(VaultRef::SYSTEM, &relocation_key(transit)).ok()??;
     Some(RelocationEntity::decode(&entity.value).ok()?.target)
 }
 
-/// All transit shards, each with the shard on whose nodes its replicas belong now. `None` if the records cannot be read.
+/// All transit shards, each with the shard that it must be co-located with now. `None` if the records cannot be read.
 pub(super) async fn neighbors(access: &ClusterAccess) -> Option<BTreeMap<ShardId, Neighbor>> {
     let mut neighbors = JoinSet::new();
     for relocation in recorded(&access.reader).ok()? {
@@ -154,8 +155,8 @@ pub(super) async fn neighbors(access: &ClusterAccess) -> Option<BTreeMap<ShardId
     Some(neighbors.join_all().await.into_iter().collect())
 }
 
-/// Adds the transit shards that were created while nodes were asked about the others. `None` if the records cannot be
-/// read.
+/// Adds, as held, the transit shards that were created while the others were being checked. `None` if the records
+/// cannot be read.
 pub(super) fn hold_new(
     reader: &StateReader,
     neighbors: &mut BTreeMap<ShardId, Neighbor>,
@@ -171,8 +172,8 @@ async fn neighbor(access: ClusterAccess, relocation: RelocationEntity) -> (Shard
     (relocation.transit, free.unwrap_or(held(&relocation)))
 }
 
-/// The entry of a transit shard whose replicas stay. Without one it would be a shard like any other, which leaves nodes
-/// that are drained.
+/// The entry of a transit shard whose replicas must stay in place. Without an entry, the planner would treat it as an
+/// ordinary shard and move it off draining nodes.
 fn held(relocation: &RelocationEntity) -> Neighbor {
     Neighbor { shard: relocation.target, bytes: 0, is_held: true }
 }
@@ -191,8 +192,9 @@ async fn free_neighbor(access: &ClusterAccess, relocation: &RelocationEntity) ->
     Some(Neighbor { shard, bytes, is_held: false })
 }
 
-/// Checks that the directory would accept the relocation, and that every node of the source is there. Returns the pause
-/// to expect, which comes twice, and the approximate bytes of the vaults. Must be called on the leader of `_system`.
+/// Checks that `_system` would accept the relocation, and that every node of the source responds. Returns the expected
+/// pause, which occurs twice, and the approximate size of the vaults in bytes. Must be called on the leader of
+/// `_system`.
 pub async fn rehearse_relocation(
     access: &ClusterAccess,
     begin: &BeginRelocation,
@@ -202,7 +204,7 @@ pub async fn rehearse_relocation(
     measure_pause(access, (begin.source, begin.source), &begin.vaults, pause_max).await
 }
 
-/// How far a relocation is, and what keeps its next hand-over from beginning. Must be called on the leader of `_system`.
+/// The stage of a relocation, and what blocks its next vault move. Must be called on the leader of `_system`.
 pub async fn progress(
     access: &ClusterAccess,
     relocation: &RelocationEntity,
@@ -220,7 +222,7 @@ pub async fn progress(
     let RelocationStep::HandOver(begin) = step else { return Ok((stage, None)) };
     let pause_max = Duration::from_millis(relocation.pause_max_ms.into());
     let obstacle = match rehearse(access, &begin, pause_max).await {
-        // It goes on right now.
+        // The move can start, or is already in progress.
         Ok(_) | Err(MoveError::Refused(_)) => None,
         Err(obstacle) => Some(obstacle),
     };
@@ -234,7 +236,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_step_that_hangs_delays_no_other_relocation() {
+    async fn hung_relocation_step_delays_no_other() {
         let relocation = |transit: u64| RelocationEntity {
             transit: ShardId(transit),
             source: ShardId(1),

@@ -1,13 +1,13 @@
-//! Tasks beside a loop that looks for what is to be done, for steps that wait for another node.
+//! Keyed background tasks of a control loop, for steps that wait for a peer.
 //!
-//! Owns at most one running task for each subject. Must never let one of them hold up another, nor the loop: an answer may
-//! take seconds.
+//! At most one task runs per key (subject). A response may take seconds, so tasks block neither each other nor the
+//! loop.
 
 use std::collections::BTreeSet;
 
 use tokio::task::JoinSet;
 
-/// Most tasks at a time. A copy of the metadata can name any number of subjects.
+/// Maximum number of concurrent tasks. Unverified metadata can list any number of subjects.
 const TASKS_MAX: usize = 4_096;
 
 /// The running tasks, by subject.
@@ -27,7 +27,7 @@ impl<S: Ord + Copy + Send + 'static> SideTasks<S> {
         self.busy.contains(&subject)
     }
 
-    /// Starts a task, unless the subject has one. What is left to do is found again later.
+    /// Starts a task, unless one is running for the subject. The control loop finds skipped work again later.
     pub(super) fn begin(&mut self, subject: S, task: impl Future<Output = ()> + Send + 'static) {
         if self.busy.len() < TASKS_MAX && self.busy.insert(subject) {
             self.tasks.spawn(async move {
@@ -37,7 +37,7 @@ impl<S: Ord + Copy + Send + 'static> SideTasks<S> {
         }
     }
 
-    /// Waits until a task has ended; forever if there is none.
+    /// Waits until a task finishes. Never returns if none is running.
     pub(super) async fn ended(&mut self) {
         match self.tasks.join_next().await {
             Some(subject) => {
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_task_that_hangs_holds_up_only_its_own_subject() {
+    async fn hung_task_blocks_only_its_own_subject() {
         let mut tasks = SideTasks::default();
         let (finish, finished) = oneshot::channel::<()>();
         tasks.begin(1, async { finished.await.unwrap() });

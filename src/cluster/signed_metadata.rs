@@ -1,8 +1,8 @@
-//! Entities of `_system` that a majority of its voters vouches for.
+//! Verifies metadata values against the signatures of a quorum of `_system`.
 //!
-//! Owns the question to the voters, for a node that has no replica of `_system`: its copy of the metadata comes from a
-//! single other node. If most voters were lost for good, nobody vouches for the next ones; then most members must agree,
-//! and no founder may deny it. Must never take the word of one node for anything that cannot be undone.
+//! A node without a replica of `_system` gets its metadata from a single peer, which is not enough for an irreversible
+//! action. It therefore requests a signed proof first. After a quorum recovery, no chain of signatures leads to the new
+//! voters. In that case a majority of the members must return the same value, and no initial member may contradict it.
 
 use std::time::Duration;
 
@@ -20,20 +20,20 @@ use super::majority::do_most_agree;
 use super::{ClusterAccess, ConfirmedEntities};
 use crate::membership::{GenesisPromise, is_majority};
 
-/// Most members that are asked.
+/// Maximum number of members that are queried.
 const MEMBERS_ASKED_MAX: usize = 15;
-/// Time limit for a value without a signature.
+/// Timeout for an unsigned read.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl ClusterAccess {
-    /// True if `_system` has or had this value of an entity that the copy of the metadata here has. That copy is made from the
-    /// local replica, or the voters are asked.
+    /// True if this cached value is or was in `_system`. A cache that follows the local replica is trusted; otherwise
+    /// the value is confirmed with the voters.
     pub async fn confirms(&self, key: &str, value: &[u8]) -> bool {
         self.directory.copy.holds_all_vaults() || self.had(key, value).await
     }
 
-    /// True if `_system` has or had this value: the local replica has it, or most voters signed that they do. A question
-    /// costs them a signature.
+    /// True if this value is or was in `_system`: the local replica has it, or a quorum has signed it. Each remote
+    /// check costs the voters a signature.
     pub async fn had(&self, key: &str, value: &[u8]) -> bool {
         if self.shards.is_readable(ShardId::SYSTEM)
             && let Ok(Some(entity)) = self.reader.entity(VaultRef::SYSTEM, key)
@@ -55,7 +55,7 @@ impl ClusterAccess {
         }
         let is_confirmed = match decided(answers, addresses.len(), &mut voters).await {
             Proved::Value => true,
-            // Whoever can show what the voters sign is right, against all others.
+            // A signed proof outweighs any number of unsigned responses.
             Proved::Other => false,
             Proved::Nothing => {
                 !does_founder_deny(self, genesis, (key, value)).await
@@ -69,20 +69,20 @@ impl ClusterAccess {
     }
 }
 
-/// What signatures of most voters say about the value of an entity.
+/// What a quorum's signatures prove about the value of an entity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Proved {
     Value,
-    /// It is another one, or there is none.
+    /// The entity has a different value, or does not exist.
     Other,
-    /// There are no such signatures.
+    /// No valid proof was received.
     Nothing,
 }
 
-/// What one node showed.
+/// One node's verified response.
 struct Answer {
     proved: Proved,
-    /// The newest voters that are known after it.
+    /// The newest trust bundle that is known after this response.
     voters: Option<TrustBundle>,
 }
 
@@ -98,11 +98,11 @@ impl Answer {
         let proved = match found {
             Ok(found) if found.as_ref() == Some(&value) => Proved::Value,
             Ok(_) => {
-                debug!(address, key, "the voters do not confirm this");
+                debug!(address, key, "signed metadata differs from the cached value");
                 Proved::Other
             }
             Err(error) => {
-                debug!(address, key, %error, "nothing is proved here");
+                debug!(address, key, %error, "failed to get signed metadata from peer");
                 Proved::Nothing
             }
         };
@@ -110,8 +110,8 @@ impl Answer {
     }
 }
 
-/// What is proved once a node shows the value, or most of `count` nodes another one. The others are not waited for then: one
-/// that is down would delay new vaults by seconds.
+/// Returns as soon as one node proves the value, or a majority of `count` nodes proves a different one. Waiting for a
+/// node that is down would delay new vaults by seconds.
 async fn decided(
     mut answers: JoinSet<Answer>,
     count: usize,
@@ -136,7 +136,7 @@ async fn decided(
     if others > 0 { Proved::Other } else { Proved::Nothing }
 }
 
-/// An entity as a majority of the voters signed it, fetched through one node.
+/// Fetches an entity through one node, and verifies the quorum's signatures on it.
 async fn signed_value(
     access: &ClusterAccess,
     genesis: &GenesisPromise,
@@ -162,7 +162,7 @@ fn addresses(access: &ClusterAccess) -> Vec<String> {
     members.iter().take(MEMBERS_ASKED_MAX).map(|member| member.address.clone()).collect()
 }
 
-/// True if most of these nodes read this value in `_system`.
+/// True if a majority of these nodes returns this value from `_system`.
 async fn do_most_read(
     access: &ClusterAccess,
     addresses: Vec<String>,
@@ -179,8 +179,7 @@ async fn do_most_read(
     do_most_agree(answers, count).await
 }
 
-/// True if the node of a founder reads another value. A copy of the metadata that is made up may name made-up members,
-/// which would agree with it.
+/// True if an initial member returns a different value. Forged metadata may list forged members that agree with it.
 async fn does_founder_deny(
     access: &ClusterAccess,
     genesis: &GenesisPromise,
@@ -201,7 +200,7 @@ async fn does_founder_deny(
     false
 }
 
-/// An entity of `_system` as one node reads it.
+/// Reads an entity of `_system` from one node, without a proof.
 async fn read(
     access: &ClusterAccess,
     address: &str,
@@ -215,7 +214,7 @@ async fn read(
     });
     request.set_timeout(READ_TIME_MAX);
     let channel = access.channels.channel(address);
-    let channel = channel.ok_or_else(|| Status::unavailable("its address is malformed"))?;
+    let channel = channel.ok_or_else(|| Status::unavailable("invalid peer address"))?;
     Ok(ReadServiceClient::new(channel).read(request).await?.into_inner().value)
 }
 
@@ -223,7 +222,7 @@ async fn read(
 mod tests {
     use super::*;
 
-    /// What is decided by these answers; a node without one never answers.
+    /// The decision for these responses. `None` stands for a node that never responds.
     async fn decided_by(given: &[Option<Proved>]) -> Proved {
         let mut answers = JoinSet::new();
         for proved in given.iter().copied() {
@@ -238,11 +237,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nodes_that_never_answer_delay_no_decision() {
+    async fn decision_does_not_wait_for_unresponsive_nodes() {
         use Proved::{Nothing, Other, Value};
         assert_eq!(decided_by(&[None, None, Some(Nothing), Some(Value)]).await, Value);
         assert_eq!(decided_by(&[None, Some(Other), Some(Other)]).await, Other);
-        // One that is behind does not outvote another one.
+        // A stale node does not outvote a current one.
         assert_eq!(decided_by(&[Some(Other), Some(Nothing), Some(Value)]).await, Value);
         assert_eq!(decided_by(&[Some(Other), Some(Nothing), Some(Nothing)]).await, Other);
         assert_eq!(decided_by(&[Some(Nothing), Some(Nothing)]).await, Nothing);

@@ -1,6 +1,4 @@
-//! Nodes, vaults and trust bundles for tests.
-//!
-//! Owns the fields that a test does not name. Must never be used outside tests.
+//! Test fixtures: nodes, vaults and trust bundles with default values.
 
 use ledger_proof::system_entity::{NodeEntity, NodeState, RetentionMode, VaultEntity, VaultState};
 use ledger_proof::{EntryPosition, Threshold, TrustBundle};

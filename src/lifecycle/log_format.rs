@@ -1,7 +1,7 @@
-//! The format of the node's log: one line per event, whatever foreign names and messages it contains.
+//! Log formatting: exactly one printable line per event, which prevents log injection.
 //!
-//! Owns how an event becomes a line. Must never leave any part of it unescaped: the JSON format does not escape
-//! bidirectional marks and some control characters, and the text format does not escape line ends either.
+//! Every event is escaped as a whole. The JSON format of `tracing` does not escape bidirectional marks and some control
+//! characters, and its text format does not escape line breaks either.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_one_line_in_both_forms() {
+    fn event_is_one_line_in_text_and_json() {
         let written = WrittenLines::default();
         let writer = written.clone();
         let text = tracing_subscriber::fmt()

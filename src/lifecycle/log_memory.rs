@@ -1,7 +1,6 @@
-//! The last lines of the process's log, kept in memory for operators who cannot read its standard error.
+//! In-memory ring buffer of recent log lines, for operators who cannot read the process's standard error.
 //!
-//! Owns the lines and their numbers. Must never grow beyond its limit, and never make a caller that logs wait for a
-//! reader: readers hold the lock for a few lines at a time.
+//! The buffer is bounded in bytes. Readers hold the lock for one small batch at a time, so they do not stall logging.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, LazyLock};
@@ -10,13 +9,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use tracing::Level;
 
-/// Bytes of lines that are kept, with an allowance for each.
+/// Capacity of the buffer in bytes, including the overhead of each line.
 const KEPT_BYTES_MAX: usize = 8 << 20;
-/// Allowance for a line's fields and its allocation.
+/// Overhead of a line's fields and its allocation, in bytes.
 const LINE_EXTRA_BYTES: usize = 64;
-/// Bytes of one line; the rest is cut off.
+/// Maximum length of a line in bytes. Longer lines are truncated.
 const LINE_BYTES_MAX: usize = 16 << 10;
-/// Lines that a reader takes under one lock.
+/// Number of lines that a reader copies per lock acquisition.
 const STEP: usize = 1_024;
 
 /// The log of this process.
@@ -25,41 +24,42 @@ pub static PROCESS_LOG: LazyLock<LogMemory> = LazyLock::new(|| LogMemory::new(KE
 /// A line of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeptLine {
-    /// Its number, counted from 1 since the process started.
+    /// Sequence number, counted from 1 since the process started.
     pub number: u64,
     /// When it was written, Unix nanoseconds.
     pub unix_ns: u64,
-    /// Its level.
+    /// Log level.
     pub level: Level,
-    /// As it was printed, without the line end.
+    /// The line as it was printed, without the trailing newline.
     pub text: String,
 }
 
-/// Which lines a reader wants.
+/// Selects the lines to read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LineFilter {
-    /// Only lines after this number. One that was not reached yet is from an earlier process, and taken as 0.
+    /// Only lines after this sequence number. A number that was not reached yet is from an earlier process, and counts
+    /// as 0.
     pub after: u64,
     /// Only lines from this time on, Unix nanoseconds.
     pub from_unix_ns: u64,
-    /// Only lines that are at least this important.
+    /// Only lines of at least this severity.
     pub level_min: Level,
-    /// Only lines that contain this text, in lower or upper case.
+    /// Only lines that contain this text, ignoring case.
     pub contains: String,
 }
 
-/// Some of the lines that a reader wants.
+/// One page of matching lines.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LinePage {
-    /// Oldest first.
+    /// The lines, oldest first.
     pub lines: Vec<Arc<KeptLine>>,
-    /// Number of the last line that was looked at.
+    /// Sequence number of the last line that was examined.
     pub last_number: u64,
-    /// There was no further line.
+    /// True if the end of the log was reached.
     pub is_last: bool,
 }
 
-/// The newest lines of a log.
+/// A ring buffer of the newest log lines.
 #[derive(Debug)]
 pub struct LogMemory {
     bytes_max: usize,
@@ -74,17 +74,17 @@ struct KeptLines {
 }
 
 impl LogMemory {
-    /// An empty memory for this many bytes.
+    /// Creates an empty buffer with this capacity in bytes.
     pub fn new(bytes_max: usize) -> LogMemory {
         LogMemory { bytes_max, kept: Mutex::new(KeptLines::default()) }
     }
 
-    /// Keeps a line, and drops the oldest ones if there is no room.
+    /// Appends a line, and evicts the oldest ones if the buffer is full.
     pub fn keep(&self, level: Level, text: &str) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let unix_ns = u64::try_from(since_1970.as_nanos()).unwrap_or(u64::MAX);
         let text = text[..text.floor_char_boundary(LINE_BYTES_MAX)].to_owned();
-        // What is dropped is freed after the lock.
+        // Free the evicted lines after the lock is released.
         let mut dropped = Vec::new();
         let mut kept = self.kept.lock();
         kept.count += 1;
@@ -104,7 +104,7 @@ impl LogMemory {
         self.kept.lock().lines.front().map_or(0, |line| line.unix_ns)
     }
 
-    /// Lines that pass the filter, until they have `bytes_max` together; at least one if any passes.
+    /// Reads matching lines, up to `bytes_max` in total. Returns at least one line if any matches.
     pub fn read(&self, filter: &LineFilter, bytes_max: usize) -> LinePage {
         let wanted = filter.contains.to_lowercase();
         let passes = |line: &KeptLine| {
@@ -135,7 +135,7 @@ impl LogMemory {
         }
     }
 
-    /// A few lines after this number.
+    /// The next batch of lines after this sequence number.
     fn after(&self, number: u64) -> Vec<Arc<KeptLine>> {
         let kept = self.kept.lock();
         let begin = kept.lines.partition_point(|line| line.number <= number);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_lines_make_room_and_numbers_go_on() {
+    fn buffer_evicts_oldest_lines_and_keeps_numbering() {
         let log = LogMemory::new(3 * (LINE_EXTRA_BYTES + 1));
         for text in ["a", "b", "c", "d", "e"] {
             log.keep(Level::INFO, text);
@@ -164,14 +164,14 @@ mod tests {
         let page = log.read(&everything(), usize::MAX);
         assert_eq!((texts(&page), page.last_number, page.is_last), (vec!["c", "d", "e"], 5, true));
         assert_eq!(log.oldest_unix_ns(), page.lines[0].unix_ns);
-        // A line that is too large alone leaves nothing.
+        // A line that exceeds the capacity empties the buffer.
         log.keep(Level::INFO, &"x".repeat(1_000));
         assert_eq!(log.read(&everything(), usize::MAX).lines, []);
         assert_eq!(log.oldest_unix_ns(), 0);
     }
 
     #[test]
-    fn pages_join_without_gaps_and_filters_apply() {
+    fn read_pages_without_gaps_and_applies_filters() {
         let log = LogMemory::new(1 << 20);
         let count = 3 * STEP;
         for number in 0..count {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lines_are_cut_between_characters() {
+    fn long_line_is_truncated_at_char_boundary() {
         let log = LogMemory::new(1 << 20);
         log.keep(Level::ERROR, &"ü".repeat(LINE_BYTES_MAX));
         log.keep(Level::ERROR, &format!("a{}", "ü".repeat(LINE_BYTES_MAX)));

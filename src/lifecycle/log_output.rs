@@ -1,7 +1,7 @@
-//! Writes log lines to standard error, in a thread of its own.
+//! Non-blocking log output: a dedicated thread writes queued lines to standard error.
 //!
-//! Owns the queue of lines. Must never make a caller wait or fail: a full disk under the log file, or a reader that
-//! ended or does not read, only costs lines, which are counted.
+//! Logging never blocks or fails. If the log's disk is full, or its reader has exited or stalled, lines are dropped and
+//! counted.
 
 use std::io::{self, Write};
 use std::sync::{LazyLock, OnceLock};
@@ -12,9 +12,9 @@ use crossbeam::channel::{Receiver, Sender, bounded};
 use prometheus::IntCounter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Most lines in the queue; further ones are lost.
+/// Maximum number of queued lines. Further lines are dropped.
 const LINES_QUEUED_MAX: usize = 10_000;
-/// Time limit for writing the last lines before the process ends.
+/// Timeout for flushing the log before the process exits.
 const LAST_LINES_TIME: Duration = Duration::from_secs(1);
 
 /// The output of this process's log.
@@ -22,13 +22,13 @@ static PROCESS_OUTPUT: OnceLock<LogOutput> = OnceLock::new();
 
 /// Lines that could not be written.
 pub static LINES_LOST: LazyLock<IntCounter> = LazyLock::new(|| {
-    let help = "Lines of the log that could not be written.";
+    let help = "Log lines that were dropped because they could not be written.";
     IntCounter::new("ledger_log_lines_lost_total", help).expect("the name is legal")
 });
 
 enum Message {
     Line(Vec<u8>),
-    /// Answered once all earlier lines were written or lost.
+    /// Acknowledged once all earlier lines were written or dropped.
     Flush(Sender<()>),
 }
 
@@ -38,7 +38,7 @@ pub fn standard_error() -> io::Result<LogOutput> {
     Ok(PROCESS_OUTPUT.get_or_init(|| output).clone())
 }
 
-/// Waits briefly for queued lines before the process ends.
+/// Waits briefly for queued lines before the process exits.
 pub fn flush() {
     if let Some(output) = PROCESS_OUTPUT.get() {
         output.flush(LAST_LINES_TIME);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_come_in_order_and_are_lost_without_an_error() {
+    fn output_keeps_order_and_drops_lines_without_error() {
         let long = Duration::from_secs(60);
         let (sender, read) = bounded(1);
         let mut output = LogOutput::start(Reader(sender)).expect("a thread can be started");
@@ -144,7 +144,7 @@ mod tests {
         }
         assert!(LINES_LOST.get() > before);
 
-        // The reader has ended: the remaining lines are lost.
+        // The reader has exited, so the remaining lines are dropped.
         drop(read);
         output.flush(long);
         let after = LINES_LOST.get();

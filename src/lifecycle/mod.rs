@@ -1,6 +1,6 @@
-//! A process from start to stop: signals, supervised tasks, its log, and whether it is ready.
+//! Process lifecycle: signals, supervised tasks, logging and readiness.
 //!
-//! Owns what every part of a node needs to start and to end in order. Must never know these parts.
+//! These are building blocks for an orderly startup and shutdown. They do not depend on the services that use them.
 
 pub mod log_format;
 pub mod log_memory;

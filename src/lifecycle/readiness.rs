@@ -1,8 +1,7 @@
-//! Whether this node has all replicas that it should have: while some are missing, the next node must not be stopped or
-//! replaced.
+//! Periodic readiness check: while this node lacks replicas, the next node must not be stopped or replaced.
 //!
-//! Owns the regular check and its last result; [`ledger_router::readiness`] defines the criteria. The same loop probes the
-//! quorum contact of `_system`, which stands for that of the node: no other shard is probed for readiness.
+//! [`ledger_router::readiness`] defines the criteria. The same loop probes the quorum contact of `_system`, which
+//! stands for that of the whole node; no other shard is probed for readiness.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +17,7 @@ use tracing::{info, warn};
 use super::scan_schedule::ScanSchedule;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The same after a start: most nodes are ready within moments, and a rolling restart may be waiting for that.
+/// Poll interval right after startup. Most nodes are ready within moments, and a rolling restart may be waiting.
 const POLL_INTERVAL_AT_START: Duration = Duration::from_millis(50);
 const START_TIME: Duration = Duration::from_secs(5);
 /// Ticks after the start within which any leader of a local replica has contacted it. Nodes connect to a restarted one
@@ -50,16 +49,16 @@ impl Readiness {
     /// Why the next node must not be stopped or replaced yet; `None` if it may be.
     pub fn failure(&self) -> Option<String> {
         match &*self.outcome.lock() {
-            None => Some("the replicas here were not looked at yet".to_owned()),
+            None => Some("local replicas have not been checked yet".to_owned()),
             Some(outcome) if outcome.is_held => Some(format!(
-                "replicas are missing here or far behind: {}; do not stop or replace another node yet",
+                "local replicas are missing or lagging: {}; do not stop or replace another node yet",
                 named(outcome)
             )),
             Some(_) => None,
         }
     }
 
-    /// Shards whose replica here is missing or far behind, whether or not the node still waits for it.
+    /// Number of shards whose local replica is missing or lagging, whether or not the node still waits for it.
     pub fn replicas_missing(&self) -> u64 {
         self.outcome.lock().as_ref().map_or(0, |outcome| outcome.lacking.len() as u64)
     }
@@ -70,14 +69,14 @@ impl Readiness {
         let was_held = before.as_ref().is_none_or(|before| before.is_held);
         if was_held && !outcome.is_held {
             match outcome.lacking.is_empty() {
-                true => info!("every replica that this node should have is here"),
+                true => info!("all local replicas have caught up"),
                 false => warn!(
                     missing = named(&outcome),
-                    "replicas did not come in time; the node counts as ready without them"
+                    "timed out waiting for replicas; reporting ready without them"
                 ),
             }
         } else if !was_held && outcome.is_held {
-            warn!(missing = named(&outcome), "replicas are missing here or far behind");
+            warn!(missing = named(&outcome), "local replicas are missing or lagging");
         }
     }
 }
@@ -95,11 +94,11 @@ fn named(outcome: &ReadinessReport) -> String {
 pub struct ReadinessCheck {
     /// This node.
     pub node: NodeId,
-    /// The replicas here.
+    /// The local replicas.
     pub shards: ShardHandle,
-    /// The replicas that should be here.
+    /// The metadata, which lists the replicas that this node should have.
     pub directory: Arc<Directory>,
-    /// One tick of the shards.
+    /// Duration of a Raft tick.
     pub tick: Duration,
     /// How long the node waits for missing replicas.
     pub wait: Duration,
@@ -126,7 +125,7 @@ impl ReadinessCheck {
                 self.readiness.take(outcome);
             }
             if is_held {
-                // The next check needs the replicas' progress up to then.
+                // The next check needs up-to-date progress of the replicas.
                 self.shards.refresh();
             }
             let has_quorum = self.probe_quorum();

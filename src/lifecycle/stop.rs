@@ -1,7 +1,6 @@
-//! How a process ends: the signals that stop a node, and a time limit for the rest.
+//! Shutdown: the signals that stop a node, and a watchdog for the shutdown itself.
 //!
-//! Owns which signals those are, and a thread of its own for the limit, because the runtime may be what hangs: it waits for
-//! every blocking call when it is dropped. Must never stop anything before it is asked to.
+//! The watchdog has its own thread, because the runtime may be what hangs: dropping it waits for every blocking call.
 
 use std::io;
 use std::thread;
@@ -10,9 +9,8 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{info, warn};
 
-/// Handles SIGTERM and SIGINT from the start of the process: a signal that arrives early is kept until it is asked for.
-/// SIGHUP is ignored: log rotation or configuration tools send it to all nodes in the same second, and they would all
-/// stop.
+/// Handles SIGTERM and SIGINT from the start of the process, so that an early signal is not lost. SIGHUP is ignored:
+/// log rotation and configuration tools send it to all nodes at once, which would stop the whole cluster.
 pub struct StopSignals {
     kinds: Option<(Signal, Signal)>,
     hangup: Option<Signal>,
@@ -25,12 +23,12 @@ impl StopSignals {
             (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
         let kinds = terminate.ok().zip(interrupt.ok());
         if kinds.is_none() {
-            warn!("signals cannot be received; stop the process to stop the node");
+            warn!("failed to install signal handlers; graceful shutdown is unavailable");
         }
         StopSignals { kinds, hangup: signal(SignalKind::hangup()).ok() }
     }
 
-    /// Waits for one of them; returns at once if it has already arrived.
+    /// Waits for a stop signal. Returns immediately if one has already arrived.
     pub async fn received(&mut self) {
         let Some((terminate, interrupt)) = &mut self.kinds else {
             return std::future::pending().await;
@@ -40,7 +38,7 @@ impl StopSignals {
                 _ = terminate.recv() => return,
                 _ = interrupt.recv() => return,
                 () = next(&mut self.hangup) => {
-                    info!("SIGHUP is ignored: settings are read when a node starts");
+                    info!("ignoring SIGHUP; settings are read only at startup");
                 }
             }
         }
@@ -57,8 +55,8 @@ async fn next(signal: &mut Option<Signal>) {
     std::future::pending().await
 }
 
-/// Calls `end`, which must end the process, if the process is still there after this time. Errors: the system cannot start
-/// a thread.
+/// Calls `end`, which must exit the process, if the process is still running after `time_max`. Errors if the watchdog
+/// thread cannot be started.
 pub fn end_within(time_max: Duration, end: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let late = move || {
         thread::sleep(time_max);
@@ -74,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_process_ends_although_its_runtime_hangs() {
+    async fn watchdog_fires_while_runtime_is_blocked() {
         let (end, ended) = bounded(1);
         end_within(Duration::ZERO, move || end.send(()).unwrap()).unwrap();
         // This blocks the only thread of the runtime.

@@ -1,7 +1,7 @@
 //! Supervised background tasks.
 //!
-//! Owns the reaction to a panic: it is logged and counted, and the task is restarted. Must never let a node look ready
-//! while a part of it has ended unnoticed.
+//! A panic is logged and counted, and the task is restarted with exponential backoff, so that a node cannot look ready
+//! while one of its services has died.
 
 use std::future::Future;
 use std::sync::LazyLock;
@@ -11,14 +11,14 @@ use prometheus::{IntCounterVec, Opts};
 use tokio::task::{JoinHandle, JoinSet};
 use tracing::error;
 
-/// Pause before a task is restarted; it doubles each time,
+/// Initial backoff before a task is restarted; it doubles with each panic.
 const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
-/// up to this.
+/// Maximum backoff before a task is restarted.
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Panics of background tasks, by the task's name.
 pub static TASK_PANICS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let help = "Background tasks that panicked and were started again.";
+    let help = "Panics of background tasks, each followed by a restart of the task.";
     IntCounterVec::new(Opts::new("ledger_task_panics_total", help), &["task"])
         .expect("the name and the label are legal")
 });
@@ -36,13 +36,13 @@ where
     tokio::spawn(async move {
         let mut pause = RESTART_PAUSE_MIN;
         loop {
-            // Dropping the set, as happens when this task is aborted, ends its tasks.
+            // Dropping the set, as happens when this task is aborted, aborts its tasks.
             let mut running = JoinSet::new();
             running.spawn(start());
             match running.join_next().await {
                 Some(Err(failure)) if failure.is_panic() => {
                     panics.inc();
-                    error!(task = name, "a background task panicked; it is started again");
+                    error!(task = name, "background task panicked; restarting it");
                 }
                 _ => return,
             }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_task_goes_on_after_panics_and_ends_when_it_is_done() {
+    async fn task_restarts_after_panic_until_it_completes() {
         let starts = Arc::new(AtomicUsize::new(0));
         let counted = starts.clone();
         let task = keep_running("test-panics", move || {
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_ends_with_its_handle() {
+    async fn task_stops_when_handle_is_aborted() {
         let alive = Arc::new(());
         let held = alive.clone();
         let task = keep_running("test-abort", move || {

@@ -1,6 +1,7 @@
-//! Disk reports that nodes exchange.
+//! Disk reports that nodes exchange: free space and sync latency.
 //!
-//! Owns this node's newest report and those of its peers. Must never decide what follows from them.
+//! This module stores the latest report of this node and of each peer. The disk monitor and the eligibility check act
+//! on them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 
 /// A report expires after this long.
 const FRESH_TIME: Duration = Duration::from_secs(10);
-/// Most nodes whose reports are kept.
+/// Maximum number of peers whose reports are kept.
 const NODES_MAX: usize = 64;
 
 /// The disk state that a node reports.
@@ -68,7 +69,7 @@ impl PeerDisks {
     pub fn note(&self, node: NodeId, report: Option<internal::DiskReport>) {
         let Some(report) = report else { return };
         let mut peers = self.peers.lock();
-        // Nodes that left the cluster must not keep others out.
+        // Evict expired reports, so that nodes that left the cluster do not use up the limit.
         peers.retain(|_, (_, at)| at.elapsed() < FRESH_TIME);
         if peers.contains_key(&node) || peers.len() < NODES_MAX {
             peers.insert(node, (report.into(), Instant::now()));

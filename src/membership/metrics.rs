@@ -1,6 +1,6 @@
-//! The transport's own counters.
+//! Counters of the peer transport.
 //!
-//! Owns plain counters and their snapshot. Must never know how they are exported.
+//! They are plain atomics with a snapshot type; the `metrics` module exports them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -36,7 +36,7 @@ counters! {
         connects: AtomicU64,
         /// Streams lost.
         disconnects: AtomicU64,
-        /// Refusals that this node sent or received.
+        /// Rejections that this node sent or received.
         refusals: AtomicU64,
         /// The latest measured time from sending a frame to its acknowledgment, in nanoseconds.
         round_trip_ns: AtomicU64,
@@ -44,13 +44,13 @@ counters! {
         rejecting_voters: AtomicU64,
         /// True if nodes can join without a secret.
         join_is_open: AtomicBool,
-        /// Times that a node was asked to join later: the cluster had enough nodes, or another one had just joined.
+        /// Join requests that were deferred by the cluster size limit or the join rate limit.
         postponed_joins: AtomicU64,
     }
 }
 
 impl PeerMetrics {
-    /// Counts a node that was asked to join later.
+    /// Counts a deferred join request.
     pub fn postponed_join(&self) {
         add(&self.postponed_joins, 1);
     }

@@ -1,7 +1,6 @@
-//! Who belongs to the cluster: this node's standing in it, and what it knows and checks about other nodes.
+//! Cluster membership: this node's durable identity, and the authentication and admission of peers.
 //!
-//! Owns the durable rows behind that, the proofs of identity, and what nodes report to each other about themselves.
-//! Must never send a request over the network.
+//! This module holds the state and the checks. It sends no network requests; `transport` and `cluster` do.
 
 mod disks;
 pub(crate) mod metrics;

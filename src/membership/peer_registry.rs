@@ -1,9 +1,9 @@
-//! What this node has learned about other nodes ahead of its copy of the metadata: new addresses of members, and nodes
-//! that only other members know.
+//! What this node has learned about peers ahead of its metadata cache: new addresses of members, and nodes that so far
+//! only other members know.
 //!
-//! Owns a few entries in memory. A member's new address comes from the member itself, with a proof of its key. Claims
-//! of an unknown peer are not trusted: other members are asked about it. Must never keep more entries than its limit,
-//! nor an address at which the node could not be reached.
+//! A member's new address comes from the member itself, signed with its key, and is dropped if the member is not
+//! reachable there. The claims of an unknown peer are not trusted; other members are asked about it. All entries are in
+//! memory and bounded.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -92,7 +92,7 @@ impl PeerRegistry {
         Some(*node)
     }
 
-    /// Waits for the next unknown peer. Returns at once if one was seen before the call.
+    /// Waits for the next unknown peer. Returns immediately if one was seen before the call.
     pub(crate) async fn somebody_new(&self) {
         self.news.notified().await;
     }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_members_address_counts_until_it_is_not_there() {
+    fn reported_address_is_kept_until_unreachable() {
         let registry = PeerRegistry::default();
         registry.moved(NodeId(1), "one:1");
         registry.moved(NodeId(2), "no address");
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn few_unknown_peers_are_kept_and_none_that_is_idle() {
+    fn unknown_peers_are_bounded_and_expire() {
         let (registry, begin) = (PeerRegistry::default(), Instant::now());
         for node in 0..1000 {
             registry.note(NodeId(node), begin);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_peer_is_asked_about_once_in_a_while() {
+    fn unknown_peer_lookup_is_rate_limited() {
         let (registry, begin) = (PeerRegistry::default(), Instant::now());
         registry.note(NodeId(1), begin);
         registry.note(NodeId(2), begin);

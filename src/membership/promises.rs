@@ -1,21 +1,21 @@
-//! Which genesis a node promises and adopts. Pure.
+//! The participant's side of the bootstrap protocol: whether to promise or adopt a genesis that a peer proposes.
 //!
-//! Owns the answers to requests of other founders; `cluster::bootstrap::decide` has the rules for what a node does by
-//! itself, and why both together never create two clusters. Must never do I/O.
+//! These are pure functions. `cluster::bootstrap::decide` has the node's own steps, and explains why the two sides
+//! together never create two clusters.
 
 use ledger_proof::genesis::{Founder, GenesisPromise};
 use ledger_proto::internal::RefusalReason;
 use ledger_types::{ClusterId, StoreId};
 
-/// What a node's data directory says about its cluster.
+/// A node's durable bootstrap state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum ClusterStanding {
-    /// Nothing yet.
+    /// The node has no promise and no cluster.
     #[default]
     Alone,
-    /// It promised a genesis and must not promise another.
+    /// The node has promised a genesis and must not promise another.
     Promised(GenesisPromise),
-    /// It is a permanent member of a cluster.
+    /// The node is permanently a member of a cluster.
     Member(ClusterId),
 }
 
@@ -32,18 +32,18 @@ impl ClusterStanding {
 /// What an accepted request must write to disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PromiseWrite {
-    /// Nothing: it was done before.
+    /// Nothing, because the request is a duplicate.
     Nothing,
-    /// The genesis, before the answer is sent.
+    /// The genesis, before the response is sent.
     Genesis,
 }
 
-/// Why a promise or an adoption is refused.
+/// Why a promise or adopt request is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PromiseRefusal {
     /// The reason for the wire protocol.
     pub reason: RefusalReason,
-    /// Readable explanation.
+    /// Human-readable explanation.
     pub detail: &'static str,
 }
 
@@ -65,7 +65,7 @@ pub fn answer_promise(
         }
         ClusterStanding::Member(_) => {
             let reason = RefusalReason::AlreadyBootstrapped;
-            return refused(reason, "this node belongs to a cluster");
+            return refused(reason, "this node already belongs to a cluster");
         }
         ClusterStanding::Promised(held) if held == promise => return Ok(PromiseWrite::Nothing),
         ClusterStanding::Promised(_) => {
@@ -78,24 +78,24 @@ pub fn answer_promise(
         founders.clone().any(|founder| founder.store == store && founder.name == me.name)
     };
     if !is_named(me.store) {
-        return refused(RefusalReason::UnknownStore, "the genesis does not name this node");
+        return refused(RefusalReason::UnknownStore, "the genesis does not include this node");
     }
     if promise.proposer().store == me.store {
-        let detail = "this node made that genesis and has withdrawn it";
+        let detail = "this node proposed that genesis and has withdrawn it";
         return refused(RefusalReason::OtherPromise, detail);
     }
     if promise.founders().len() != expect {
-        let detail = "this node expects another number of founders";
+        let detail = "this node expects a different number of initial members";
         return refused(RefusalReason::Malformed, detail);
     }
     if seen.is_some_and(|cluster| cluster != promise.cluster()) {
-        let detail = "this node knows of a cluster and is about to join it";
+        let detail = "this node is about to join an existing cluster";
         return refused(RefusalReason::OtherCluster, detail);
     }
     Ok(PromiseWrite::Genesis)
 }
 
-/// Decides whether this node adopts a genesis that all founders promised, according to its proposer.
+/// Decides whether this node adopts a genesis that, according to its proposer, all initial members have promised.
 pub fn answer_adopt(
     standing: &ClusterStanding,
     promise: &GenesisPromise,

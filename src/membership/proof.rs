@@ -1,8 +1,7 @@
-//! How nodes authenticate to each other: signatures with their keys, and MACs made with the join secret.
+//! Challenge-response authentication between nodes, with Ed25519 signatures and HMACs keyed by the join secret.
 //!
-//! Owns the signed bytes, the node's signing key, the join secret and this process's challenges. Every proof names its
-//! receiver and answers a challenge that the receiver has just issued, so the receiver cannot replay it to another
-//! node. Must never let a secret into a log.
+//! Every proof names its receiver and covers a fresh challenge from that receiver, so it cannot be replayed to another
+//! node. Secrets are never logged.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -104,10 +103,11 @@ impl Statement {
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum SecretError {
-    #[error("the join secret cannot be read from {path}")]
+    #[error("failed to read the join secret from {path}")]
     Unreadable { path: PathBuf, source: std::io::Error },
     #[error(
-        "{path} must hold a join secret of at least {SECRET_BYTES_MIN} bytes in one line, and at most one older one below it"
+        "{path} must contain a join secret of at least {SECRET_BYTES_MIN} bytes on one line, optionally followed by \
+         the previous secret on a second line"
     )]
     Malformed { path: PathBuf },
 }
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_for_one_purpose_receiver_and_challenge() {
+    fn proof_is_bound_to_purpose_receiver_and_challenge() {
         let own = credentials(Some("a secret of 19 bytes"));
         let identity = PeerIdentity { node_id: 7, address: "a:1".to_owned(), ..Default::default() };
         let statement = |purpose, to, challenge: &[u8], identity: &PeerIdentity, zone| {
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_changed_in_two_steps() {
+    fn join_secret_rotates_in_two_steps() {
         let (old, new) = ("the secret before", "the secret hereafter");
         let [before, between, after] = [old.to_owned(), format!("{new}\n{old}\n"), new.to_owned()]
             .map(|text| credentials(Some(&text)));
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_hold_no_good_secret_are_refused() {
+    fn join_secret_rejects_malformed_files() {
         let long = "x".repeat(SECRET_FILE_BYTES_MAX + 1);
         for text in ["", "\n \n", "too short", "long enough for all\nshort", &long] {
             assert!(JoinSecret::parse(text.as_bytes()).is_none(), "{text:?}");
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn challenges_are_this_processs_own_and_grow_old() {
+    fn challenge_is_bound_to_process_and_expires() {
         let began = Instant::now();
         let (own, other) = (Challenges::new(began), Challenges::new(began));
         let made = own.draw(began + Duration::from_secs(5));

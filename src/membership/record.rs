@@ -1,7 +1,7 @@
-//! The rows in which a node stores its promise and its membership, and what can be wrong with them.
+//! Keys and encodings of a node's durable membership state, and the errors of that state.
 //!
-//! Owns their keys, their encoding, and the errors after which a node must not go on. The membership row decides: once it
-//! is durable, the node is a member of its cluster, whatever else a crash interrupted.
+//! The membership row is the commit point: once it is durable, the node is a member of its cluster, whatever else a
+//! crash interrupted.
 
 use ledger_proof::encoding::{DecodeError, Reader, Writer};
 use ledger_proof::genesis::{GenesisPromise, PROMISE_BYTES_MAX, is_address};
@@ -13,22 +13,22 @@ use thiserror::Error;
 
 /// Row of the promised genesis; empty after it was withdrawn.
 pub const ROW_PROMISE: &[u8] = b"node/promise";
-/// Row of a promise that was set aside because its proposer was gone.
+/// Row of a promise that was abandoned because its proposer was gone.
 pub const ROW_ABANDONED: &[u8] = b"node/abandoned";
 /// Row of a [`MembershipRow`].
 pub const ROW_MEMBERSHIP: &[u8] = b"node/membership";
-/// Row that exists once a founder has created the metadata shard.
+/// Row that exists once an initial member has created its replica of `_system`.
 pub const ROW_FOUNDED: &[u8] = b"node/founded";
 /// Row that exists once other nodes have rejected the store permanently: a [`StoreRejection`].
 pub const ROW_TURNED_AWAY: &[u8] = b"node/turned-away";
 /// Row of the last known [`Voter`]s of the metadata shard.
 pub const ROW_VOTERS: &[u8] = b"node/voters";
-/// Row of the cluster's feature level, `u32`; missing while that is the lowest. Because of it, an earlier build refuses to
-/// start on a store whose log it cannot apply, instead of treating the log as damaged.
+/// Row of the cluster's feature level, `u32`; absent at the lowest level. It makes an older build fail at startup on a
+/// log that it cannot apply, instead of treating the log as corrupt.
 pub const ROW_FEATURE_LEVEL: &[u8] = b"node/feature-level";
-/// Row of a [`Registration`]. A founder without one is registered as in its genesis.
+/// Row of a [`Registration`]. An initial member without one is registered as in its genesis.
 pub const ROW_REGISTRATION: &[u8] = b"node/registration";
-/// Row of remembered addresses.
+/// Row of the last known peer addresses.
 pub const ROW_ADDRESSES: &[u8] = b"node/addresses";
 /// Prefix of the rows with the highest boot counter seen per store; a store ID follows.
 const ROWS_BOOTS: &[u8] = b"peer/boots/";
@@ -52,7 +52,7 @@ pub fn boots_row(store: StoreId) -> Vec<u8> {
 pub struct SeenBoots {
     /// The counter; 0 if the store was never seen.
     pub boots: u64,
-    /// Random ID of the process, drawn when it started; `None` if it did not send one.
+    /// Random ID of the process, generated at its start; `None` if it did not send one.
     pub instance: Option<[u8; 16]>,
 }
 
@@ -79,7 +79,7 @@ impl SeenBoots {
 /// A node's membership in its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MembershipRow {
-    /// Its number.
+    /// The node ID.
     pub node: NodeId,
     /// The name under which it was registered.
     pub name: String,
@@ -105,7 +105,7 @@ impl MembershipRow {
         let genesis = GenesisPromise::decode(reader.bytes_u32("genesis", PROMISE_BYTES_MAX)?)?;
         reader.finish()?;
         if node == NodeId(0) || check_name("node name", &name).is_err() {
-            return Err(DecodeError::Invalid { field: "membership", rule: "names no node" });
+            return Err(DecodeError::Invalid { field: "membership", rule: "has an invalid node ID or name" });
         }
         Ok(MembershipRow { node, name, genesis })
     }
@@ -117,7 +117,7 @@ impl MembershipRow {
 pub struct StoreRejection {
     /// True if the node was removed, false if the data directory is a copy or was restored from an older state.
     pub is_removed: bool,
-    /// Readable explanation.
+    /// Human-readable explanation.
     pub detail: String,
 }
 
@@ -133,12 +133,12 @@ impl StoreRejection {
 
     /// Reads what [`StoreRejection::encode`] wrote.
     pub fn decode(bytes: &[u8]) -> Result<StoreRejection, DecodeError> {
-        let mut reader = Reader::versioned(bytes, VERSION, "turned away version")?;
-        let is_removed = match reader.u8("why it was turned away")? {
+        let mut reader = Reader::versioned(bytes, VERSION, "store rejection version")?;
+        let is_removed = match reader.u8("rejection reason")? {
             WHY_REMOVED => true,
             WHY_ROLLED_BACK => false,
             other => {
-                let (field, value) = ("why it was turned away", other.into());
+                let (field, value) = ("rejection reason", other.into());
                 return Err(DecodeError::UnknownValue { field, value });
             }
         };
@@ -151,9 +151,9 @@ impl StoreRejection {
 /// A node that votes in the metadata shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Voter {
-    /// Its number.
+    /// The node ID.
     pub node: NodeId,
-    /// Its data directory.
+    /// ID of the node's store.
     pub store: StoreId,
     /// The public half of its Ed25519 key.
     pub public_key: [u8; 32],
@@ -278,7 +278,7 @@ impl NodeRows for Store {
     }
 }
 
-/// Why a node's standing could not be read or changed.
+/// Why a node's membership state could not be read or changed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum StateError {
@@ -287,9 +287,9 @@ pub enum StateError {
     Store(#[from] StoreError),
     #[error("the data directory belongs to cluster {found}")]
     OtherCluster { found: ClusterId },
-    #[error("the row {row} is damaged: {source}")]
+    #[error("the {row} record is corrupt: {source}")]
     Damaged { row: &'static str, source: DecodeError },
-    #[error("the data directory belongs to cluster {cluster} but does not say as which node")]
+    #[error("the data directory belongs to cluster {cluster} but has no membership record")]
     NoMembership { cluster: ClusterId },
     #[error("this data directory belongs to the node named {stored}, not to {configured}")]
     NameChanged { stored: String, configured: String },
@@ -305,7 +305,7 @@ pub enum StateError {
     /// store.
     #[error("the cluster has feature level {cluster}, but this build supports at most {known}")]
     FeatureLevel { cluster: u32, known: u32 },
-    #[error("the node's standing changed meanwhile")]
+    #[error("the node's bootstrap state changed concurrently")]
     Superseded,
 }
 
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_rows_are_refused() {
+    fn decode_rejects_truncated_rows() {
         let row = membership().encode();
         for end in 0..row.len() {
             assert!(MembershipRow::decode(&row[..end]).is_err(), "cut at {end}");
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn being_turned_away_is_kept_in_bounded_words() {
+    fn store_rejection_truncates_long_detail() {
         for is_removed in [true, false] {
             let row = StoreRejection { is_removed, detail: "é".repeat(600) };
             let read = StoreRejection::decode(&row.encode()).expect("reads what it wrote");

@@ -1,6 +1,6 @@
-//! What the rest of the node provides to the internal service, and the terms that both use.
+//! Traits and types through which the internal gRPC service uses the rest of the node.
 //!
-//! Owns only definitions, and the addresses of founders: `cluster` and `shards` implement the others.
+//! `cluster` and `shards` provide the implementations, except for the address book of the initial members.
 
 use std::pin::Pin;
 
@@ -17,7 +17,7 @@ use crate::error::Failure;
 pub const PROTOCOL_VERSION: u32 = 1;
 /// Largest message between nodes in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Most Raft messages in a frame.
+/// Maximum number of Raft messages in a frame.
 pub const FRAME_MESSAGES_MAX: usize = 16 * 1024;
 
 /// Receives Raft messages from other nodes, and reports of unreachable nodes.
@@ -41,7 +41,7 @@ impl FrameSink for ShardHandle {
 /// What is known about a node's membership in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Membership {
-    /// Not known: it may have registered a moment ago.
+    /// The node is unknown, but may have just registered.
     Unknown,
     /// It belongs to the cluster with this store.
     Member(StoreId),
@@ -49,7 +49,7 @@ pub enum Membership {
     Removed(StoreId),
 }
 
-/// Knows the nodes of the cluster: from the cluster metadata, or from the genesis before there is any.
+/// Looks up the nodes of the cluster: in the metadata, or in the genesis until the metadata is loaded.
 pub trait AddressBook: Send + Sync {
     /// A node's address, host:port.
     fn address(&self, node: NodeId) -> Option<String>;
@@ -62,7 +62,7 @@ pub trait AddressBook: Send + Sync {
 /// A node that requests registration. Its fields obey the rules for node metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JoiningNode {
-    /// What it says about itself.
+    /// The identity that the node claims.
     pub node: Founder,
     /// True if it has proved that it knows the join secret, or if there is none.
     pub has_join_secret: bool,
@@ -70,33 +70,33 @@ pub struct JoiningNode {
     pub feature_level: u32,
 }
 
-/// Why a node is not registered.
+/// Why a join request is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum JoinRefusal {
-    #[error("this node does not lead the directory")]
+    #[error("this node is not the metadata leader")]
     NotLeader {
         /// The leader's address, if known.
         leader_address: Option<String>,
     },
-    /// Another store has this name. Final.
+    /// Another store has this name. Permanent.
     #[error("{0}")]
     NameTaken(String),
-    /// The node was removed from the cluster. Final.
+    /// The node was removed from the cluster. Permanent.
     #[error("{0}")]
     Removed(String),
-    /// Joining requires the join secret. Final.
+    /// Joining requires the join secret. Permanent.
     #[error("{0}")]
     Unproved(String),
-    /// The node's build does not support the cluster's feature level. Final.
+    /// The node's build does not support the cluster's feature level. Permanent.
     #[error(
         "the cluster has feature level {cluster}, but this node's build supports at most {known}"
     )]
     Outdated { cluster: u32, known: u32 },
-    /// Refused for another reason. Final.
+    /// Rejected for another reason. Permanent.
     #[error("{0}")]
     Refused(String),
-    /// Not possible now; a retry may succeed.
+    /// A transient failure; a retry may succeed.
     #[error("{0}")]
     Unavailable(String),
 }
@@ -105,31 +105,32 @@ pub enum JoinRefusal {
 pub type DirectoryStream =
     Pin<Box<dyn Stream<Item = Result<internal::DirectoryDelta, Failure>> + Send>>;
 
-/// What the internal service answers from the cluster metadata.
+/// The metadata operations of the internal service.
 #[tonic::async_trait]
 pub trait DirectoryService: Send + Sync {
-    /// Registers a node, or returns the number that its store already has.
+    /// Registers a node, or returns the node ID that its store already has.
     async fn join(&self, node: JoiningNode) -> Result<NodeId, JoinRefusal>;
-    /// Streams the metadata changes from a revision of this log of `_system` on; 0 for all of them.
+    /// Streams the metadata changes after a revision in this log epoch of `_system`. Revision 0 requests the full
+    /// metadata.
     async fn follow(&self, from_revision: u64, log_epoch: u64) -> Result<DirectoryStream, Failure>;
     /// Looks up which shard owns a vault.
     async fn lookup_vault(&self, vault: VaultRef)
     -> Result<internal::LookupVaultResponse, Failure>;
-    /// What this node's copy of the metadata says about another node.
+    /// Looks up a node in the local metadata cache.
     fn lookup_node(&self, node: NodeId) -> internal::LookupNodeResponse;
 }
 
 // A promised genesis must also fit into the cluster metadata.
 const _: () = assert!(FOUNDERS_MAX == ledger_shard::system::FOUNDERS_MAX);
 
-/// Node addresses from the genesis: enough to reach the founders before the cluster metadata is read.
+/// Node addresses from the genesis, which are enough to reach the initial members before the metadata is loaded.
 #[derive(Clone, Debug)]
 pub struct FounderBook {
     genesis: GenesisPromise,
 }
 
 impl FounderBook {
-    /// An address book of the genesis's founders.
+    /// Creates an address book of the initial members in the genesis.
     pub fn new(genesis: &GenesisPromise) -> FounderBook {
         FounderBook { genesis: genesis.clone() }
     }
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_are_known_by_their_places() {
+    fn initial_members_get_node_ids_by_position() {
         let founders = vec![founder("a", 9), founder("b", 3)];
         let genesis = GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, founders);
         let book = FounderBook::new(&genesis.expect("valid"));

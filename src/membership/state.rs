@@ -1,7 +1,7 @@
-//! This node's standing in the cluster, and the durable rows behind it.
+//! This node's durable membership state: without a cluster, promised to a genesis, or a member.
 //!
-//! Owns the standing (alone, promised, member), the one lock under which it changes, and the highest boot counters
-//! seen. Every change must be on disk before it is reported to anyone. Must never send a request over the network.
+//! The state changes under one lock, and every change is on disk before it is reported. It also holds the highest boot
+//! counter seen for each peer, which detects copied and rolled-back data directories.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -50,7 +50,7 @@ pub(crate) use rejections::{doubt_time_max, is_majority};
 pub struct LocalNode {
     /// Its configured name.
     pub name: String,
-    /// Its data directory.
+    /// ID of the node's store.
     pub store: StoreId,
     /// Its Ed25519 key and the cluster's join secret.
     pub credentials: Credentials,
@@ -60,14 +60,14 @@ pub struct LocalNode {
     pub zone: String,
     /// How many times its store was opened.
     pub boot_counter: u64,
-    /// The number of founders that bootstrap waits for; at least 1.
+    /// The number of initial members that bootstrap waits for; at least 1.
     pub bootstrap_expect: u32,
     /// The highest feature level that this build supports.
     pub feature_level: u32,
 }
 
 impl LocalNode {
-    /// Describes the node as a possible founder.
+    /// Describes the node as a candidate initial member.
     pub fn founder(&self) -> Founder {
         Founder {
             name: self.name.clone(),
@@ -84,13 +84,13 @@ impl LocalNode {
 pub struct PeerServices {
     /// Receives Raft messages.
     pub sink: Arc<dyn FrameSink>,
-    /// Knows the nodes of the cluster.
+    /// Looks up the nodes of the cluster.
     pub book: Arc<dyn AddressBook>,
-    /// Answers from the cluster metadata.
+    /// Serves the cluster metadata.
     pub directory: Arc<dyn DirectoryService>,
 }
 
-/// The state behind the one lock.
+/// The state that the lock protects.
 #[derive(Default)]
 struct StandingState {
     standing: ClusterStanding,
@@ -103,11 +103,11 @@ struct StandingState {
     registration: Option<Registration>,
     /// The last promise that this node abandoned.
     abandoned: Option<GenesisPromise>,
-    /// When another founder last requested the promise that is held.
+    /// When the proposer last requested the held promise.
     asked_at: Option<Instant>,
 }
 
-/// A node's standing in the cluster; shared by the service, the transport and bootstrap.
+/// A node's membership state, shared by the internal service, the transport and bootstrap.
 pub struct PeerState {
     rows: Arc<dyn NodeRows>,
     local: LocalNode,
@@ -135,10 +135,10 @@ impl std::fmt::Debug for PeerState {
 }
 
 impl PeerState {
-    /// Reads the node's standing from its rows and completes what a crash interrupted. Errors if the cluster has
+    /// Loads the state from its rows and completes any change that a crash interrupted. Errors if the cluster has
     /// rejected the store permanently.
     pub fn open(rows: Arc<dyn NodeRows>, local: LocalNode) -> Result<Arc<PeerState>, StateError> {
-        assert!(local.bootstrap_expect >= 1, "configuration refuses fewer founders than one");
+        assert!(local.bootstrap_expect >= 1, "configuration requires at least one initial member");
         let inner = StandingState {
             membership: read_row(&*rows, ROW_MEMBERSHIP, "membership", MembershipRow::decode)?,
             is_founding_done: rows.meta(ROW_FOUNDED)?.is_some(),
@@ -171,7 +171,7 @@ impl PeerState {
     }
 
     fn recover(&self) -> Result<(), StateError> {
-        let row = read_row(&*self.rows, ROW_TURNED_AWAY, "turned away", StoreRejection::decode)?;
+        let row = read_row(&*self.rows, ROW_TURNED_AWAY, "store rejection", StoreRejection::decode)?;
         if let Some(turned_away) = row {
             return Err(turned_away.into());
         }
@@ -204,7 +204,7 @@ impl PeerState {
         &self.local
     }
 
-    /// What this node has learned about other nodes ahead of its copy of the metadata.
+    /// What this node has learned about peers ahead of its metadata cache.
     pub fn registry(&self) -> &Arc<PeerRegistry> {
         &self.registry
     }
@@ -224,7 +224,7 @@ impl PeerState {
         &self.disks
     }
 
-    /// The node's standing now.
+    /// The node's current bootstrap state.
     pub fn standing(&self) -> ClusterStanding {
         self.inner.lock().standing.clone()
     }
@@ -248,7 +248,7 @@ impl PeerState {
         Some(NodeMembership { identity, genesis: genesis.clone(), founding })
     }
 
-    /// Reports every later change of the standing.
+    /// Subscribes to changes of the bootstrap state.
     pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -265,9 +265,9 @@ impl PeerState {
         self.fault.borrow().clone()
     }
 
-    /// Lets the service accept Raft messages and answer from the cluster metadata. Called once.
+    /// Lets the service accept Raft messages and serve the cluster metadata. Must be called only once.
     pub fn serve(&self, serving: PeerServices) {
-        assert!(self.serving.set(serving).is_ok(), "a node begins to serve once");
+        assert!(self.serving.set(serving).is_ok(), "peer services must be set only once");
     }
 
     /// The services, once the node is serving.
@@ -275,7 +275,7 @@ impl PeerState {
         self.serving.get()
     }
 
-    /// Ends every stream of the internal service, so that a server can finish.
+    /// Closes every stream of the internal service, so that the server can shut down.
     pub fn close(&self) {
         self.closed.send_replace(true);
     }
@@ -337,7 +337,7 @@ impl PeerState {
         self.inner.lock().abandoned.clone()
     }
 
-    /// Answers a request for a promise. A granted promise is on disk.
+    /// Handles a promise request. A granted promise is durable before this returns.
     pub fn take_promise(
         &self,
         promise: &GenesisPromise,
@@ -377,7 +377,7 @@ impl PeerState {
         }
     }
 
-    /// Records the node number that `_system` assigned. Errors if this node has promised a genesis in the meantime.
+    /// Persists the node ID that `_system` assigned. Errors if this node has promised a genesis in the meantime.
     pub fn join(&self, node: NodeId, genesis: GenesisPromise) -> Result<(), StateError> {
         let mut inner = self.inner.lock();
         match &inner.standing {
@@ -388,7 +388,7 @@ impl PeerState {
         }
     }
 
-    /// Records that this founder has created `_system`, so that it never creates it again.
+    /// Records that this initial member has created its replica of `_system`, so that it never does so again.
     pub fn finish_founding(&self) -> Result<(), StateError> {
         let mut inner = self.inner.lock();
         self.put(ROW_FOUNDED, &[1])?;
@@ -449,7 +449,7 @@ impl PeerState {
     }
 
     fn break_down(&self, error: &StateError) {
-        tracing::error!(%error, "the node cannot go on");
+        tracing::error!(%error, "fatal membership error; shutting down");
         // Keep the first reason; later ones may follow from it.
         self.fault.send_if_modified(|fault| {
             let is_first = fault.is_none();
@@ -463,7 +463,7 @@ impl PeerState {
     }
 }
 
-/// A founder as probes report it, without the zone.
+/// An initial member as probes report it, without the zone.
 pub(crate) fn wire_founder(founder: &Founder) -> internal::Founder {
     internal::Founder {
         name: founder.name.clone(),
@@ -476,11 +476,11 @@ pub(crate) fn wire_founder(founder: &Founder) -> internal::Founder {
 /// This node's identity. Fixed once it is a member of a cluster.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
-    /// Its number in the cluster metadata.
+    /// The node ID in the cluster metadata.
     pub node: NodeId,
     /// Its configured name.
     pub name: String,
-    /// Its data directory.
+    /// ID of the node's store.
     pub store: StoreId,
     /// The cluster.
     pub cluster: ClusterId,
@@ -499,7 +499,7 @@ pub struct NodeMembership {
     pub identity: NodeIdentity,
     /// The cluster's genesis.
     pub genesis: GenesisPromise,
-    /// The same, if this node is a founder that has not created the metadata shard yet. Until
+    /// The genesis, if this node is an initial member that has not created its replica of `_system` yet. Cleared by
     /// [`super::PeerState::finish_founding`].
     pub founding: Option<GenesisPromise>,
 }

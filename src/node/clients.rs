@@ -1,7 +1,6 @@
-//! How clients reach the node, and how they lose what they may do.
+//! Sets up client access: connection limits, TLS, the local admin socket, and the tasks that close revoked connections.
 //!
-//! Owns the limits of the listener, the socket for this machine, and the tasks that close connections. Must never keep a node
-//! from starting because that socket cannot be made.
+//! The node starts even if the admin socket cannot be created.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -25,18 +24,18 @@ use crate::listener::connections::{
 };
 use crate::metrics::RequestMetrics;
 
-/// The socket in the data directory. Whoever may use it may do everything.
+/// File name of the admin socket in the data directory. Its clients have every permission.
 const SOCKET: &str = "admin.sock";
-/// Row of the store: 1 if the cluster was closed when this node last knew. Until it has a copy of the metadata, that counts.
+/// Store key of the last known authorization mode, 1 for enabled. It applies until the metadata is loaded.
 const WAS_CLOSED: &[u8] = b"access/was-closed";
-/// Time after which roles are looked at again, although none changed.
+/// Maximum interval between checks of the grants, even if none changed.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Memory for the requests of other nodes, in addition to that for clients: a few of their largest messages.
 const NODE_REQUEST_BYTES_MAX: u64 = 8 * crate::membership::MESSAGE_BYTES_MAX as u64;
 
-/// Accepts clients and nodes, within the configured limits: also encrypted connections, if there is a certificate, and some
-/// from this machine.
+/// Accepts clients and peers within the configured limits: over plaintext, over TLS if there is a certificate, and on
+/// the admin socket.
 pub(super) fn accept_clients(
     listener: TcpListener,
     config: &Config,
@@ -63,11 +62,11 @@ fn client_connections(config: &Config, metrics: &RequestMetrics) -> Arc<Connecti
     Connections::new(limits, memory, metrics.grpc.clone())
 }
 
-/// Listens for those who may administer this machine. A node without that socket works, so a fault is only logged: the
-/// path may be too long for one.
+/// Binds the admin socket. A failure, such as a path that is too long, is only logged, because the node works without
+/// it.
 fn local_socket(config: &Config) -> Option<UnixListener> {
     let path = config.data_dir.join(SOCKET);
-    // That of an earlier process; no other can have one, as the store is locked.
+    // Remove a stale socket. No other process can be using it, because the store is locked.
     let _ = fs::remove_file(&path);
     let listener = UnixListener::bind(&path).and_then(|listener| {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
@@ -75,13 +74,12 @@ fn local_socket(config: &Config) -> Option<UnixListener> {
     });
     listener
         .inspect_err(
-            |error| warn!(path = %path.display(), %error, "there is no socket for administrators"),
+            |error| warn!(path = %path.display(), %error, "failed to create the admin socket"),
         )
         .ok()
 }
 
-/// Uses new certificates as soon as they are there. Clients with a certificate of an authority that is gone must connect
-/// again.
+/// Reloads the TLS certificates when they change. If a CA is removed, clients with a certificate must reconnect.
 fn follow_certificates(
     certificates: Arc<Certificates>,
     connections: Arc<Connections>,
@@ -98,13 +96,13 @@ fn follow_certificates(
     });
 }
 
-/// Whether the cluster was closed when this store's node last knew; `None` if it never did.
+/// Whether authorization was enabled when this store's node last knew; `None` if it never did.
 pub(super) fn was_closed(store: &Store) -> Result<Option<bool>, BootError> {
     Ok(store.meta(WAS_CLOSED)?.map(|value| value == [1]))
 }
 
-/// Remembers whether the cluster is closed, and closes the connections of clients that lost a permission, since a watch would
-/// go on.
+/// Persists the authorization mode, and closes the connections of clients that lost a permission, because their watches
+/// would otherwise continue.
 pub(super) fn follow_access(
     context: &NodeContext,
     store: &Arc<Store>,
@@ -123,26 +121,26 @@ async fn follow_roles(
     clock: Arc<dyn Clock>,
     connections: Arc<Connections>,
 ) {
-    // Nobody was checked before this node knew who may do what.
+    // No client was authorized before this node loaded the access table.
     let (mut earlier, mut earlier_s) = (Arc::new(AccessTable::default()), 0);
     loop {
         let now_s = clock.now().wall_s();
         if let Some(now) = directory.copy.access() {
             if earlier.is_closed() != now.is_closed() {
-                info!(is_closed = now.is_closed(), "the access mode of the cluster changed");
+                info!(is_closed = now.is_closed(), "authorization mode changed");
             }
             let remembered = [u8::from(now.is_closed())];
             if store.meta(WAS_CLOSED).ok().flatten().as_deref() != Some(&remembered[..])
                 && let Err(error) = store.put_meta(WAS_CLOSED, &remembered)
             {
-                warn!(%error, "whether the cluster is closed cannot be remembered");
+                warn!(%error, "failed to persist the authorization mode");
             }
             let before = (earlier.as_ref(), earlier_s);
             connections.revoke(|identity| now.has_less(identity, now_s, before));
             (earlier, earlier_s) = (now, now_s);
         }
         let next_end = earlier.next_end_s(now_s).map_or(PAUSE_MAX, |end_s| {
-            // The clock may be set in between.
+            // Cap the wait, because the clock may be adjusted meanwhile.
             Duration::from_secs(end_s - now_s).min(PAUSE_MAX)
         });
         let is_changed = || directory.copy.access().is_some_and(|now| *now != *earlier);

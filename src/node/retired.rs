@@ -1,7 +1,7 @@
-//! What becomes of a node that has left the cluster with nothing on it.
+//! Handles the exit and restart of a decommissioned node.
 //!
-//! Owns the only deletion of a data directory. Must never delete one with a replica: such a node was removed because it
-//! was lost, and its operator decides.
+//! This is the only code that deletes a data directory, and only if it holds no replica. A removed node that still has
+//! replicas was declared lost, and its operator must decide what happens to the data.
 
 use std::path::Path;
 
@@ -12,19 +12,19 @@ use super::NodeError;
 use crate::cluster::bootstrap::BootstrapError;
 use crate::membership::StateError;
 
-/// Looks at how a node ended. One that left while it ran has ended as it should. One that had left before it started gets
-/// [`NodeError::Retired`] if its store is empty.
+/// Maps the exit of a removed node with an empty store: to success if it was removed while running, and to
+/// [`NodeError::Retired`] if it was removed before it started.
 pub(super) fn judge(ended: Result<(), NodeError>, store: &Store) -> Result<(), NodeError> {
     let is_empty = || match boot::is_empty(store) {
         Ok(is_empty) => is_empty,
         Err(error) => {
-            warn!(%error, "it is not known whether a replica is left here; nothing is deleted");
+            warn!(%error, "failed to check for remaining replicas; keeping the data directory");
             false
         }
     };
     match ended {
         Err(NodeError::Peers(StateError::Removed { .. })) if is_empty() => {
-            info!("the node has left the cluster; if it is started again, it joins as a new one");
+            info!("node has left the cluster; if restarted, it joins as a new node");
             Ok(())
         }
         Err(NodeError::Bootstrap(BootstrapError::State(StateError::Removed { .. })))
@@ -36,8 +36,8 @@ pub(super) fn judge(ended: Result<(), NodeError>, store: &Store) -> Result<(), N
     }
 }
 
-/// Deletes the store of a node that has left, which nobody has open any more.
+/// Deletes the store of a decommissioned node. The store must be closed.
 pub(super) fn begin_anew(data_dir: &Path) -> Result<(), NodeError> {
-    info!("this store's node was decommissioned and has no replica; the node begins anew");
+    info!("deleting empty store of decommissioned node; rejoining as a new node");
     Store::retire(data_dir).map_err(|source| NodeError::Store { path: data_dir.to_owned(), source })
 }

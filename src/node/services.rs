@@ -1,6 +1,6 @@
-//! Assembles the services of a node that belongs to a cluster.
+//! Wires up the services of a node that belongs to a cluster.
 //!
-//! Owns which service gets which handles. Must never contain the logic of a service.
+//! This file only decides which service gets which handles.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -50,7 +50,7 @@ use crate::transport::snapshots::{FetchLimits, Fetcher, Requester, ServeLimits, 
 use crate::transport::{Transport, TransportLimits};
 use crate::vault_snapshots::VaultSnapshots;
 
-/// What a node has before it belongs to a cluster.
+/// The components that exist before the node belongs to a cluster.
 pub(super) struct NodeParts {
     pub(super) config: Config,
     pub(super) store: Arc<Store>,
@@ -59,7 +59,7 @@ pub(super) struct NodeParts {
     pub(super) metrics: Arc<RequestMetrics>,
 }
 
-/// Everything that follows the blocks of this node's shards.
+/// The listeners for new blocks of the local shards.
 #[derive(Clone, Default)]
 pub(super) struct BlockFollowers {
     pub(super) feed: Arc<BlockFeed>,
@@ -110,7 +110,7 @@ impl RunningNode {
 }
 
 impl NodeParts {
-    /// Starts the shards and everything around them.
+    /// Starts the shards and all services that depend on them.
     pub(super) fn start(self, established: &NodeMembership) -> Result<RunningNode, NodeError> {
         let NodeParts { config, store, peers, .. } = &self;
         let identity = &established.identity;
@@ -168,7 +168,7 @@ impl NodeParts {
         let service = LocalDirectory::new(access.directory.clone(), source.clone(), peers.clone());
         peers.serve(PeerServices { sink, book, directory: Arc::new(service) });
         if established.founding.is_some() && identity.node == NodeId(1) {
-            // The first founder starts last, and is the preferred leader.
+            // The first initial member starts last, and is the preferred leader.
             shards.campaign(ShardId::SYSTEM);
         }
         let context = Arc::new(self.context(&access, &followers, fetcher, snapshots)?);
@@ -180,7 +180,7 @@ impl NodeParts {
         Ok(RunningNode { context, driver, transport, tasks })
     }
 
-    /// The same directory with what this node knows of the access mode.
+    /// Initializes the metadata cache with the last known authorization mode.
     fn with_access(
         &self,
         directory: DirectoryCache,
@@ -188,10 +188,10 @@ impl NodeParts {
         pass: &MemberPass,
     ) -> Result<DirectoryCache, NodeError> {
         let is_founding = established.founding.is_some();
-        // A node that joins does not know yet what the others do.
+        // A joining node does not know the mode yet, so it fails closed.
         let is_closed = was_closed(&self.store)?.unwrap_or(!is_founding);
         let directory = directory.of_member(pass.clone(), is_closed);
-        // Only a cluster with a join secret can be closed.
+        // Authorization can only be enabled in a cluster with a join secret.
         let was_away = !is_founding && !self.peers.local().credentials.is_open();
         Ok(if was_away { directory.of_returned() } else { directory })
     }
@@ -258,7 +258,8 @@ impl NodeParts {
         })
     }
 
-    /// Keeps this node's replicas, and the cluster if this node leads it, as the metadata says.
+    /// Starts the reconciler, which applies the metadata to local replicas and, on the leader of `_system`, to the
+    /// cluster.
     fn reconcile(self, access: ClusterAccess, genesis: GenesisPromise) -> JoinHandle<()> {
         let NodeParts { config, store, peers, .. } = self;
         let reconciler = Arc::new(Reconciler { access, config, store, peers, genesis });
@@ -266,15 +267,15 @@ impl NodeParts {
     }
 }
 
-/// True if the cluster metadata is stored here. A new replica that still waits for its first snapshot has none yet.
+/// True if the node has a replica of `_system` with state. A new replica has none until its first snapshot.
 fn has_directory(records: &[ReplicaBoot]) -> bool {
     records.iter().any(|record| record.shard == ShardId::SYSTEM && record.applied > 0)
 }
 
-/// Ends the process where continuing could break a guarantee of the whole node. The reason is logged before.
+/// Logs the reason and aborts the process. Used where continuing could break a guarantee of the whole node.
 fn end_process() -> Fatal {
     Fatal::new(|reason| {
-        error!(reason, "the node cannot go on");
+        error!(reason, "fatal error; aborting");
         log_output::flush();
         std::process::abort()
     })
@@ -285,13 +286,13 @@ fn report_left_alone(boot: &Boot) {
     for orphan in &boot.orphans {
         warn!(
             shard = orphan.0,
-            "a shard on disk belongs to no replica of this node; it is left alone"
+            "ignoring shard on disk that has no replica on this node"
         );
     }
     for removed in &boot.removed {
         info!(
             shard = removed.0,
-            "this node has left a shard whose rows are still here; they go once the directory confirms it"
+            "found data of a removed replica; it will be deleted once _system confirms the removal"
         );
     }
 }
@@ -303,7 +304,7 @@ fn known_addresses(genesis: &GenesisPromise, peers: &PeerState) -> Result<Vec<St
     Ok(founders.chain(remembered.into_iter().map(|(_, address)| address)).collect())
 }
 
-/// Creates this founder's replica of `_system`, unless it was created before a crash.
+/// Creates this initial member's replica of `_system`, unless it was created before a crash.
 fn found(store: &Store, genesis: &GenesisPromise, node: NodeId) -> Result<(), BootError> {
     let table: Vec<Replica> = (1..)
         .zip(genesis.founders())
@@ -336,9 +337,9 @@ fn driver_config(config: &Config) -> DriverConfig {
         core: CoreConfig {
             tick_ms: config.tick_ms,
             lease_ms: if config.lease_reads { ledger_shard::LEASE_MS } else { 0 },
-            // Nodes decide by their copies of the cluster metadata: a new vault waits until its shard's leader knows it.
+            // Nodes act on their cached metadata: a new vault is unusable until its shard's leader has learned of it.
             prompt_shard: Some(ShardId::SYSTEM),
-            // A second with the default tick.
+            // One second at the default tick.
             quiesce_ticks: Some(20),
             log_entries_max: config.raft_log_entries_max,
             log_bytes_max: config.raft_log_bytes_max,

@@ -1,6 +1,6 @@
-//! The background tasks of a node that belongs to a cluster.
+//! Starts the supervised background tasks of a node that belongs to a cluster.
 //!
-//! Owns their list and their names in metrics. Must never contain the logic of a task.
+//! The task names are also labels in metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use crate::lifecycle::tasks::keep_running;
 use crate::membership::{GenesisPromise, PeerState};
 use crate::signing::{signed_history, vault_repair};
 
-/// Pause between polls for changes of leaders.
+/// Interval between polls for leader changes.
 const STATUS_EVERY: Duration = Duration::from_millis(50);
 /// Number of polls between two refreshes of the statuses of awake shards.
 const POLLS_PER_REFRESH: u64 = 10;
@@ -52,7 +52,7 @@ pub(super) fn follow_cluster(
     ]
 }
 
-/// Starts the services that work without being asked.
+/// Starts the background services.
 pub(super) fn run_services(
     NodeParts { config, store, peers, .. }: &NodeParts,
     access: &ClusterAccess,
@@ -127,7 +127,7 @@ pub(super) fn run_services(
     ]
 }
 
-/// Runs a service of this state, and restarts it after a panic.
+/// Runs a service with this state, and restarts it after a panic.
 fn run<S, F>(name: &'static str, state: S, run: impl Fn(S) -> F + Send + 'static) -> JoinHandle<()>
 where
     S: Clone + Send + 'static,

@@ -1,7 +1,7 @@
-//! New blocks: who is notified of them, and the newest ones, for people who watch the cluster work.
+//! Notifications of new blocks: per-vault tip watches, and a short list of recent blocks for status displays.
 //!
-//! Owns the tips of watched vaults, and a short list. Must never keep anything of a vault that nobody watches: clients
-//! choose the vaults. The apply stage updates both, so they must never read anything.
+//! State is kept only for vaults that are being watched, because clients choose the vaults. The apply stage updates
+//! both structures, so updates never read from storage.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,7 +26,8 @@ impl BlockFeed {
         TipWatch { feed: self.clone(), vault, tip: Some(sender.subscribe()) }
     }
 
-    /// Waits until `is_reached`, which is asked at once and after every new block of the vault. Errors: its own.
+    /// Waits until `is_reached` returns true, checking it now and after every new block of the vault. Returns its
+    /// errors.
     pub async fn wait_until<E>(
         self: &Arc<Self>,
         vault: VaultRef,
@@ -38,7 +39,7 @@ impl BlockFeed {
             if is_reached()? {
                 return Ok(());
             }
-            tips.changed().await.expect("the feed keeps what is watched");
+            tips.changed().await.expect("the feed keeps the sender of a watched vault");
         }
     }
 
@@ -92,13 +93,13 @@ impl TipWatch {
         *self.receiver().borrow_and_update()
     }
 
-    /// Waits for a tip that was not seen yet. Errors: there will be none.
+    /// Waits for a tip that was not seen yet. Errors if the sender was dropped.
     pub async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
         self.receiver().changed().await
     }
 
     fn receiver(&mut self) -> &mut watch::Receiver<u64> {
-        self.tip.as_mut().expect("it is there until this is dropped")
+        self.tip.as_mut().expect("the receiver is set until drop")
     }
 }
 
@@ -114,7 +115,7 @@ impl Drop for TipWatch {
     }
 }
 
-/// Blocks that are remembered.
+/// Number of recent blocks that are kept.
 const RECENT_BLOCKS_MAX: usize = 32;
 
 /// The newest blocks of all vaults together.
@@ -147,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn watchers_hear_of_blocks_that_came_with_a_snapshot() {
+    fn refresh_notifies_watchers_after_snapshot() {
         let feed = Arc::new(BlockFeed::default());
         let (watched, other) = (VaultRef::new(1, 1), VaultRef::new(1, 2));
         let mut tip = feed.subscribe(watched, 5);
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_kept_of_a_vault_that_nobody_watches() {
+    fn feed_keeps_no_state_for_unwatched_vaults() {
         let feed = Arc::new(BlockFeed::default());
         let vault = VaultRef::new(1, 1);
         let (first, mut second) = (feed.subscribe(vault, 0), feed.subscribe(vault, 0));
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newest_are_remembered() {
+    fn recent_blocks_keeps_only_newest() {
         let block = |height| NewBlock {
             vault: VaultRef::new(1, 1),
             height,

@@ -1,15 +1,15 @@
-//! How this node transfers the leadership of its shards.
+//! Leadership transfer away from this node.
 //!
-//! Owns how long it waits for one of them. Must never decide whether this node should lead.
+//! Callers decide whether the node should lead; this module performs the transfers and waits for them.
 
 use std::time::{Duration, Instant};
 
 use ledger_shard::{Role, ShardHandle};
 use ledger_types::ShardId;
 
-/// Pause before the next voter is asked to take over.
+/// Delay before a transfer is retried with the next voter.
 const SUCCESSOR_PAUSE: Duration = Duration::from_millis(200);
-/// How often it is checked whether a shard has moved.
+/// How often the progress of the transfers is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Asks another voter to take over each shard that this node leads. Each `attempt` picks another one, since one may be

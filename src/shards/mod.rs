@@ -1,6 +1,6 @@
-//! The node's side of its own shards: requests to them, their new blocks, and who leads them.
+//! Async access to the local shards: requests, block notifications and leadership.
 //!
-//! Owns how the rest of the node uses a [`ledger_shard::ShardHandle`]. Must never contact another node.
+//! This module wraps a [`ledger_shard::ShardHandle`] for the rest of the node. It never contacts a peer.
 
 pub mod block_feed;
 pub mod leadership;

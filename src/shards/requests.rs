@@ -1,7 +1,7 @@
-//! Linearizable reads, and commands of the node itself, as futures.
+//! Async wrappers for linearizable reads and for the node's own proposals.
 //!
-//! Owns the bridge from the shards' callbacks, which run on threads that must not be blocked. Must never retry: callers
-//! know whether a request can be repeated.
+//! They bridge the shards' callbacks, which run on threads that must not block, to futures. Nothing is retried, because
+//! only the caller knows whether a retry is safe.
 
 use std::time::Duration;
 
@@ -12,19 +12,19 @@ use ledger_shard::{
 use ledger_types::{ShardId, VaultRef};
 use tokio::sync::oneshot;
 
-/// Time limit for applying a command that the node proposes by itself.
+/// Timeout for the node's own proposals.
 const OWN_COMMAND_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Submits a request with a callback, and waits for its result. `None`: the shard is gone.
+/// Submits a request with a callback, and waits for its result. `None` if the callback was dropped.
 async fn result_of<T: Send + 'static>(submit: impl FnOnce(Box<dyn FnOnce(T) + Send>)) -> Option<T> {
     let (sender, receiver) = oneshot::channel();
-    // A caller that has given up needs no result.
+    // A send error means that the caller was cancelled.
     submit(Box::new(move |result| drop(sender.send(result))));
     receiver.await.ok()
 }
 
-/// Proposes a command of the node itself, not of a client, to a shard that this node leads, and waits until it is applied.
-/// One that is not proposed in time is refused; one that was proposed may take longer.
+/// Proposes an internal command to a locally led shard, and waits until it is applied. The timeout covers only the time
+/// until the command is proposed; applying it may take longer.
 pub async fn propose_own(
     shards: &ShardHandle,
     shard: ShardId,
@@ -36,7 +36,7 @@ pub async fn propose_own(
     outcome.map(|applied| applied.result)
 }
 
-/// The same for a vault with this row.
+/// Like `propose_own`, for a command on the vault with this row.
 pub async fn propose_to_vault(
     shards: &ShardHandle,
     vault: VaultRef,
@@ -49,8 +49,8 @@ pub async fn propose_to_vault(
     propose_own(shards, row.owner, command).await
 }
 
-/// Waits until everything that the shard acknowledged before this call is applied here. Returns the index that a quorum
-/// confirmed. Errors: this node does not lead the shard or have a replica of it, or the time ran out.
+/// Performs a Raft read-index round and waits until that index is applied locally. Returns the index. Errors if this
+/// node has no replica, finds no leader to confirm the index, or times out.
 pub async fn read_index(
     shards: &ShardHandle,
     shard: ShardId,
@@ -80,7 +80,7 @@ async fn read_answer(
     }
 }
 
-/// Writes rows of the node itself next to the log, and waits until they are durable. False if the node stops first.
+/// Writes node-local rows along with the log, and waits until they are durable. Returns false if the node stops first.
 pub async fn persist(shards: &ShardHandle, rows: Vec<RowWrite>) -> bool {
     let durable = result_of(|completion: Box<dyn FnOnce(()) + Send>| {
         shards.record_checkpoint(rows, Box::new(move || completion(())));

@@ -1,6 +1,6 @@
-//! What the signed history does not cover yet.
+//! Tracks the vaults with blocks that no recorded checkpoint covers yet, and reported contradictions.
 //!
-//! Owns the books that the apply stage updates for `signed_history`. Must never delay that stage.
+//! The apply stage updates this state for `signed_history`, so every update must be cheap.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,9 +10,9 @@ use ledger_types::VaultRef;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Most vaults remembered as changed. Others are recorded when they change again.
+/// Maximum number of vaults that are tracked as changed. Others are picked up when they change again.
 const CHANGED_MAX: usize = 100_000;
-/// Most contradictions waiting to be checked; one per vault is enough.
+/// Maximum number of contradictions that wait to be checked; one per vault is enough.
 const CONTRADICTIONS_MAX: usize = 1_024;
 
 /// A vault with blocks that no recorded checkpoint covers.
@@ -58,7 +58,7 @@ impl Changes {
         }
     }
 
-    /// Reports a recorded checkpoint that contradicts the history here.
+    /// Reports a recorded checkpoint that contradicts the local history.
     pub fn contradiction(&self, noted: &RecordedCheckpoint) {
         let mut contradictions = self.contradictions.lock();
         if contradictions.len() < CONTRADICTIONS_MAX {
@@ -73,8 +73,8 @@ impl Changes {
         self.contradicted.notified().await;
     }
 
-    /// Vaults with blocks that have waited at least `interval` for a checkpoint, the longest wait first: otherwise some
-    /// would never get one while more are due than can be signed.
+    /// Vaults whose blocks have waited at least `interval` for a checkpoint. The longest wait comes first, so that no
+    /// vault starves while more are due than can be signed.
     pub(super) fn due(&self, interval: Duration) -> Vec<VaultRef> {
         let changed = self.changed.lock();
         let due = changed.iter().filter(|(_, changed)| changed.since.elapsed() >= interval);
@@ -92,7 +92,7 @@ impl Changes {
         }
     }
 
-    /// Removes the vault: nothing of it is due any more.
+    /// Stops tracking the vault.
     pub(super) fn forget(&self, vault: VaultRef) {
         self.changed.lock().remove(&vault);
     }
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vault_is_due_until_a_checkpoint_covers_its_last_block() {
+    fn vault_is_due_until_checkpoint_covers_last_block() {
         let (changes, at_once) = (Changes::default(), Duration::ZERO);
         assert!(changes.due(at_once).is_empty());
         changes.blocks(&[block(1), block(2)]);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_vault_that_waits_longest_is_due_first() {
+    fn vault_with_longest_wait_is_due_first() {
         let (changes, at_once) = (Changes::default(), Duration::ZERO);
         let other = VaultRef::new(1, 3);
         changes.blocks(&[block(1), NewBlock { vault: other, ..block(1) }]);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_contradiction_is_reported_once() {
+    fn contradiction_is_reported_once() {
         let changes = Changes::default();
         changes.contradiction(&noted(2));
         changes.contradiction(&noted(3));

@@ -1,6 +1,4 @@
-//! Recent signed checkpoints, so that many requests share one.
-//!
-//! Owns the cache. Must never sign.
+//! Cache of recent signed checkpoints, so that many requests can share one round of signatures.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +11,7 @@ use super::signer::LogHead;
 
 /// A signed checkpoint is served from the cache for this long.
 pub const NOTE_AGE_MAX: Duration = Duration::from_secs(1);
-/// Most signed checkpoints cached.
+/// Cache size at which expired checkpoints are evicted.
 const NOTES_MAX: usize = 4096;
 
 /// A checkpoint and its signed form.

@@ -1,6 +1,6 @@
-//! Issues signed checkpoints: this node's signature, and the cosignatures of enough other voters.
+//! Issues signed checkpoints: this node's signature, plus the cosignatures of other voters.
 //!
-//! Must never return a checkpoint with fewer cosignatures than clients require.
+//! A checkpoint is returned only if it has as many cosignatures as clients require.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use super::quarantine::transfer_shard;
 use super::signer::{LogHead, SignError};
 use crate::error::Failure;
 
-/// Most attempts to sign the log of a vault that gets one block after the other. After the first one, each voter has
-/// confirmed a log index that no later block can be below for a while.
+/// Maximum number of attempts to sign a vault that is written continuously. After the first attempt, each voter reuses
+/// its ReadIndex round for a while, and later blocks cannot be older than that round.
 const ATTEMPTS_MAX: usize = 4;
 
 /// Counts attempts to prove and sign the newest state of a vault.
@@ -23,7 +23,7 @@ const ATTEMPTS_MAX: usize = 4;
 pub struct SigningAttempts(usize);
 
 impl SigningAttempts {
-    /// True if the next attempt may succeed at once: voters had later blocks by the time they were asked.
+    /// Counts an attempt. Returns true if an immediate retry may succeed, because voters already had later blocks.
     pub fn go_on(&mut self, failure: &Failure) -> bool {
         self.0 += 1;
         self.0 < ATTEMPTS_MAX && matches!(failure, Failure::NotCosigned { is_outdated: true, .. })
@@ -45,13 +45,13 @@ impl SigningServices {
         }
         let voters = Voters::of(&self.access.directory.copy, shard);
         let voters =
-            voters.ok_or_else(|| Failure::not_ready("the shard's voters are not known here"))?;
+            voters.ok_or_else(|| Failure::not_ready("the shard's voters are not in the local metadata"))?;
         let own = async { self.signer.record(state).await.map_err(|error| refused(error, state)) };
         let others = async {
             let collected = collect(self, &voters, shard, state).await;
             collected.map_err(|shortage| {
                 if shortage.contradicting > 0 && shortage.outdated == 0 {
-                    // The others may be right, and then one of them must lead.
+                    // The other voters may be right, so let one of them lead.
                     transfer_shard(&self.access.shards, shard);
                 }
                 Failure::from(shortage)

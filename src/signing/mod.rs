@@ -1,7 +1,6 @@
-//! Signatures over vaults' logs: this node's own, those of other voters, and what follows from a contradiction.
+//! Signing of vault checkpoints: this node's signatures, cosignatures of other voters, and the handling of divergence.
 //!
-//! Owns the rule that nothing is signed that could contradict an earlier signature. Must never sign what this node has
-//! not computed itself.
+//! A node signs only log heads that it has computed itself, and never one that could contradict its earlier signatures.
 
 pub mod changes;
 pub mod checkpoints;

@@ -1,8 +1,8 @@
-//! Vaults whose history on this node differs from the one that a majority of the shard's voters signed.
+//! Quarantine of vaults whose local history diverges from the one that a quorum of the shard's voters signed.
 //!
-//! Owns the durable list of them. This node does not serve, sign or lead such a vault; its other vaults are not
-//! affected. Must never quarantine a vault without a sufficiently cosigned checkpoint against it. `vault_repair` decides
-//! when one may leave.
+//! This node does not serve, sign or lead a quarantined vault; its other vaults are not affected. The list is durable.
+//! A vault is quarantined only on the evidence of a checkpoint with enough cosignatures, and `vault_repair` decides
+//! when it is released.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,7 +18,7 @@ use tracing::warn;
 
 use crate::shards::persist;
 
-/// Key prefix of quarantine rows in the meta family; the vault's sixteen bytes follow.
+/// Key prefix of quarantine rows in the meta column family; the vault's sixteen bytes follow.
 const ROW_PREFIX: &[u8] = b"quarantine/";
 /// End of their key range: `0` is the byte after `/`.
 const ROWS_END: &[u8] = b"quarantine0";
@@ -26,21 +26,21 @@ const VERSION: u8 = 1;
 
 /// The list of vaults in quarantine cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[error("the list of vaults in quarantine: {0}")]
+#[error("invalid quarantine list: {0}")]
 pub struct QuarantineError(String);
 
-/// How far the replacement of a diverged state is.
+/// The repair state of a quarantined vault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Repair {
-    /// Not tried since then: the vault went into quarantine, or the node started.
+    /// No repair was attempted since this time, when the vault was quarantined or the node started.
     Due(Instant),
-    /// An operator asked for it.
+    /// An operator requested a repair.
     Requested,
     /// The state of the vault's shard is being replaced.
     Running,
-    /// The new state is not the signed history either.
+    /// The new state also diverges from the signed history.
     StillDiffers,
-    /// The new state is right, but this node has signed the other history, and would contradict itself.
+    /// The new state is correct, but this node has signed the divergent history and would contradict itself.
     SignedOther,
 }
 
@@ -49,9 +49,9 @@ pub enum Repair {
 pub struct QuarantinedVault {
     /// The log size at which the signed history differs.
     pub differs_at: u64,
-    /// What is being done about it.
+    /// The state of its repair.
     pub repair: Repair,
-    /// Replaced states that were not the signed history either, and when the last one was found.
+    /// Number of failed repairs, and the time of the last one.
     failed: (u32, Instant),
 }
 
@@ -61,8 +61,8 @@ impl QuarantinedVault {
         QuarantinedVault { differs_at, repair: Repair::Due(now), failed: (0, now) }
     }
 
-    /// True if a repair is due that nobody asked for: the first one after `pause`, and a second one after ten times as long if
-    /// the first failed, since another node may lead the shard by then.
+    /// True if an automatic repair is due. The first is due after `pause`. If it fails, a second is due after ten times
+    /// as long, because another node may lead the shard by then.
     pub(super) fn is_due(&self, pause: Option<Duration>, now: Instant) -> bool {
         let Some(pause) = pause else { return false };
         let (failures, last) = self.failed;
@@ -77,7 +77,8 @@ impl QuarantinedVault {
 /// The vaults of this node that are in quarantine.
 #[derive(Debug, Default)]
 pub struct Quarantine {
-    /// A vault has been in quarantine since the node started. Each request looks here first: most nodes never have one.
+    /// True once any vault has been quarantined since startup. Requests check this first, because most nodes never have
+    /// one.
     pub is_used: AtomicBool,
     vaults: RwLock<BTreeMap<VaultRef, QuarantinedVault>>,
 }
@@ -95,14 +96,14 @@ impl Quarantine {
         let vaults = rows.into_iter().collect::<Result<BTreeMap<_, _>, _>>();
         let vaults = vaults.map_err(|error| QuarantineError(error.to_string()))?;
         for (vault, size) in &vaults {
-            warn!(%vault, size, "the vault's history here is not that of the others: it is in quarantine");
+            warn!(%vault, size, "vault is in quarantine: its local history diverges from the signed one");
         }
         let is_used = AtomicBool::new(!vaults.is_empty());
         let vaults = vaults.into_iter().map(|(vault, size)| (vault, QuarantinedVault::new(size)));
         Ok(Quarantine { is_used, vaults: RwLock::new(vaults.collect()) })
     }
 
-    /// True if the vault is in quarantine here.
+    /// True if the vault is in quarantine on this node.
     pub fn holds(&self, vault: VaultRef) -> bool {
         self.vaults.read().contains_key(&vault)
     }
@@ -117,13 +118,13 @@ impl Quarantine {
         self.vaults.read().len() as u64
     }
 
-    /// All of them.
+    /// All quarantined vaults.
     pub fn vaults(&self) -> Vec<(VaultRef, QuarantinedVault)> {
         self.vaults.read().iter().map(|(vault, one)| (*vault, *one)).collect()
     }
 
-    /// An operator wants the vault's state replaced; if an attempt failed, only with `is_forced`. Returns how far that
-    /// is, `None` if the vault is not in quarantine.
+    /// Requests a repair on behalf of an operator; after a failed attempt, only with `is_forced`. Returns the repair
+    /// state, or `None` if the vault is not in quarantine.
     pub fn request_repair(&self, vault: VaultRef, is_forced: bool) -> Option<Repair> {
         let mut vaults = self.vaults.write();
         let repair = &mut vaults.get_mut(&vault)?.repair;
@@ -135,7 +136,7 @@ impl Quarantine {
         Some(*repair)
     }
 
-    /// Notes how far the replacement of the vault's state is.
+    /// Sets the vault's repair state.
     pub(super) fn set_repair(&self, vault: VaultRef, repair: Repair) {
         if let Some(one) = self.vaults.write().get_mut(&vault) {
             one.repair = repair;
@@ -145,14 +146,15 @@ impl Quarantine {
         }
     }
 
-    /// Lets a vault leave. A contradiction that is found meanwhile is found again with the next checkpoint.
+    /// Releases a vault from quarantine. A contradiction that is found concurrently is found again at the next
+    /// checkpoint.
     pub(super) async fn release(&self, shards: &ShardHandle, vault: VaultRef) {
         if persist(shards, vec![RowWrite { value: None, ..row(vault, 0) }]).await {
             self.vaults.write().remove(&vault);
         }
     }
 
-    /// Quarantines a vault, at once and durably, because the signed history differs at `size` blocks.
+    /// Quarantines a vault immediately and durably, because the signed history differs at `size` blocks.
     pub async fn add(&self, shards: &ShardHandle, vault: VaultRef, size: u64) {
         match self.vaults.write().entry(vault) {
             Entry::Occupied(_) => return,
@@ -190,7 +192,7 @@ fn read(key: &[u8], value: &[u8]) -> Result<(VaultRef, u64), DecodeError> {
 /// Transfers leadership of a shard to another voter, a different one each time, if this node leads it.
 pub fn transfer_shard(shards: &ShardHandle, shard: ShardId) {
     if shards.leads(shard) {
-        warn!(shard = shard.0, "leadership is given up: other nodes know another history");
+        warn!(shard = shard.0, "transferring leadership: local vault history diverges from other replicas");
         shards.give_up_lead(shard, (shards.monotonic_ms() / 1_000) as usize);
     }
 }
@@ -200,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_repair_is_repeated_only_by_force() {
+    fn failed_repair_is_retried_on_request_only_if_forced() {
         let (quarantine, vault) = (Quarantine::default(), VaultRef::new(7, 1));
         assert_eq!(quarantine.request_repair(vault, true), None, "it is not in quarantine");
         quarantine.vaults.write().insert(vault, QuarantinedVault::new(9));
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vault_is_repaired_twice_and_then_waits_for_an_operator() {
+    fn automatic_repair_runs_twice_then_waits_for_operator() {
         let (begin, pause) = (Instant::now(), Duration::from_secs(30));
         let after = |seconds| begin + Duration::from_secs(seconds);
         let due = Repair::Due(begin);
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_round_trip_lie_together_and_refuse_damage() {
+    fn rows_round_trip_and_reject_corruption() {
         let vault = VaultRef::new(7, u64::MAX);
         let written = row(vault, 9);
         let value = written.value.expect("a value");

@@ -1,6 +1,7 @@
-//! ReadIndex rounds of shards: when they began, and the index that they confirmed.
+//! Shared ReadIndex rounds (Ongaro's Raft dissertation, section 6.4), whose start times are the timestamps of
+//! cosignatures.
 //!
-//! Owns that concurrent requests share one round. Must never return a round whose index is not applied here.
+//! Concurrent requests share one round per shard. A round is returned only after its index is applied locally.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::shards::read_index;
 /// How long a round is reused for cosignatures; their time may be this much older than necessary.
 const ROUND_AGE_MAX: Duration = Duration::from_millis(250);
 
-/// A ReadIndex round that a quorum confirmed and whose index is applied here.
+/// A ReadIndex round that a quorum confirmed and whose index is applied locally.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadRound {
     /// Unix seconds when it began.

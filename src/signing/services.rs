@@ -1,6 +1,6 @@
-//! The parts that sign, and what they share.
+//! The signing components of a node and their shared state.
 //!
-//! Owns nothing that changes by itself. There must be one instance per node: a node signs in one place.
+//! There must be exactly one instance per node, so that all signatures pass the same checks.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub struct SigningServices {
     pub signer: Signer,
     /// Creates and caches signed checkpoints.
     pub checkpoints: Checkpoints,
-    /// Vaults whose history here differs from what a majority signed.
+    /// Vaults whose local history diverges from what a quorum signed.
     pub quarantine: Quarantine,
     /// Recent ReadIndex rounds, whose start times cosignatures carry.
     pub read_rounds: RecentReadRounds,
@@ -33,7 +33,7 @@ pub struct SigningServices {
 }
 
 impl SigningServices {
-    /// The services of a node with this key. Errors: the list of vaults in quarantine cannot be read.
+    /// Creates the services of a node with this key. Errors if the quarantine list cannot be read.
     pub fn new(
         access: ClusterAccess,
         key: Arc<NodeKey>,

@@ -1,9 +1,8 @@
-//! The signed history of vaults: checkpoints recorded in the log of the vault's shard, where every replica compares
-//! them with its own chain.
+//! Periodic checkpoints: the leader records signed checkpoints in the shard's Raft log, and every replica compares them
+//! with its own chain.
 //!
-//! Owns which vaults are due, and the reaction to a recorded checkpoint that contradicts this node's history. Must
-//! never cost anything for a vault without writes, nor quarantine a vault because of a checkpoint with too few
-//! cosignatures.
+//! This detects replica divergence. A contradicting checkpoint quarantines the vault, but only if it has enough
+//! cosignatures. Vaults without new blocks cost nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,12 +25,12 @@ use crate::error::Failure;
 use crate::shards::propose_to_vault;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Most checkpoints created per check. Each costs as much as some writes, so a node that leads thousands of busy vaults
-/// signs each less often instead of slowing all of them down.
+/// Maximum number of checkpoints per poll. Each costs as much as several writes, so a node that leads thousands of busy
+/// vaults signs each less often instead of slowing them all down.
 const VAULTS_PER_POLL: usize = 24;
-/// Checkpoints created concurrently.
+/// Number of checkpoints that are created concurrently.
 const MADE_AT_ONCE: usize = 8;
-/// Time limit for a ReadIndex round.
+/// Timeout for a ReadIndex round.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Maintains the signed history for as long as the node runs.
@@ -60,15 +59,15 @@ async fn check(services: &SigningServices, noted: RecordedCheckpoint) {
             .and_then(|row| Voters::of(&services.access.directory.copy, row.owner))
             .is_some_and(|voters| voters.count(&note)),
         Err(failure) => {
-            error!(%vault, size, %failure, "a recorded checkpoint cannot be read");
+            error!(%vault, size, %failure, "failed to read recorded checkpoint");
             false
         }
     };
     if !counts {
-        error!(%vault, size, %root, "a recorded checkpoint that too few cosigned is not the history here");
+        error!(%vault, size, %root, "ignoring contradicting checkpoint with too few cosignatures");
         return;
     }
-    error!(%vault, size, %root, "a majority signed another history than this node's: the vault goes into quarantine");
+    error!(%vault, size, %root, "quarantining vault: a quorum signed a history that differs from the local one");
     services.quarantine.add(&services.access.shards, vault, size).await;
 }
 
@@ -91,7 +90,7 @@ fn owner(services: &SigningServices, vault: VaultRef) -> Option<VaultRow> {
     services.access.reader.tip(vault).ok()
 }
 
-/// Transfers leadership of shards that have a vault in quarantine here.
+/// Transfers leadership of shards that have a locally quarantined vault.
 fn step_down(services: &SigningServices) {
     let vaults = services.quarantine.vaults();
     if vaults.is_empty() {
@@ -114,7 +113,7 @@ async fn record_due(services: &Arc<SigningServices>, interval: Duration) {
             // Its log is signed when its restore has ended.
             Some(row) if row.status.is_closed() => services.changes.postpone(vault),
             Some(row) if services.access.shards.leads(row.owner) => due.push((vault, row)),
-            // The leader does it; this node checks again later, in case that leader fails first.
+            // The leader records it. Check again later, in case that leader fails first.
             _ => services.changes.postpone(vault),
         }
         if due.len() == VAULTS_PER_POLL {
@@ -129,7 +128,7 @@ async fn record_due(services: &Arc<SigningServices>, interval: Duration) {
         let services = services.clone();
         tasks.spawn(async move {
             if let Err(failure) = record(&services, vault, &row).await {
-                debug!(%vault, %failure, "a checkpoint is not recorded now");
+                debug!(%vault, %failure, "failed to record checkpoint; will retry");
                 services.changes.postpone(vault);
             }
         });
@@ -175,7 +174,7 @@ async fn record(
     match propose_to_vault(shards, vault, row, kind, &body).await {
         Ok(_) => Ok(()),
         Err(refusal) => {
-            debug!(%vault, ?refusal, "a checkpoint was not proposed");
+            debug!(%vault, ?refusal, "failed to propose checkpoint");
             Err(Failure::NotLeader { shard, leader: None })
         }
     }

@@ -1,8 +1,8 @@
-//! Signs the heads of vaults' logs with this node's key.
+//! Signs the heads of vault logs with this node's key, with protection against equivocation.
 //!
-//! Owns the rule that a signature leaves only after a durable record prevents this node from signing an older or
-//! contradicting log. Must never sign a log head that this node has not computed itself, nor with a time other than the
-//! start of a ReadIndex round whose index this node has applied. Callers must guarantee both.
+//! A signature is released only after a durable record prevents this node from signing an older or contradicting log.
+//! Callers must guarantee that this node computed the log head itself, and that the time is the start of a ReadIndex
+//! round whose index this node has applied.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use tracing::error;
 use crate::membership::NodeIdentity;
 use crate::shards::persist;
 
-/// Logs cached. The record of an evicted one is read again from the store.
+/// Maximum number of cached records. An evicted record is read from the store again.
 const LOGS_MAX: usize = 4096;
-/// Key prefix of the records in the meta family.
+/// Key prefix of the records in the meta column family.
 const RECORD_PREFIX: &str = "checkpoint/";
 
 /// The head of a vault's log, as computed by this node.
@@ -33,9 +33,9 @@ pub struct LogHead {
     pub vault: VaultRef,
     /// The epoch in the origin of its log.
     pub log_epoch: u64,
-    /// Blocks in the log.
+    /// Number of blocks in the log.
     pub size: u64,
-    /// Its root.
+    /// Merkle root of the log.
     pub root: Digest,
 }
 
@@ -51,14 +51,14 @@ impl LogHead {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum SignError {
-    #[error("a log of {signed} blocks was signed before")]
+    #[error("a longer log of {signed} blocks was already signed")]
     Outdated { signed: u64 },
-    #[error("the log contradicts what this node has signed")]
+    #[error("the log contradicts a checkpoint that this node signed")]
     Contradiction,
     /// The rows cannot be read.
     #[error(transparent)]
     Store(#[from] ReadFault),
-    #[error("the node stops")]
+    #[error("the node is shutting down")]
     Stopping,
 }
 
@@ -140,7 +140,7 @@ impl Signer {
             Decision::Contradiction => {
                 error!(
                     origin = %checkpoint.origin, size = state.size,
-                    "the log contradicts what this node has signed; nothing more is signed for it"
+                    "log contradicts a checkpoint that this node signed; no longer signing it"
                 );
                 self.contradictions.fetch_add(1, Ordering::Relaxed);
                 return Err(SignError::Contradiction);
@@ -171,7 +171,7 @@ impl Signer {
         self.cosignatures.load(Ordering::Relaxed)
     }
 
-    /// Number of detected contradictions between two histories of one log, here or between this node and another.
+    /// Number of detected contradictions between two histories of one log, locally or between this node and a peer.
     pub fn contradictions(&self) -> u64 {
         self.contradictions.load(Ordering::Relaxed)
     }
@@ -195,16 +195,16 @@ impl Signer {
         let found = self.reader.view().get(Family::Meta, &record_key(origin))?;
         let Some(bytes) = found else { return Ok(None) };
         let record = LastSignState::decode(&bytes)
-            .map_err(|_| ReadFault::Corrupt { what: "a signer's record is malformed" })?;
+            .map_err(|_| ReadFault::Corrupt { what: "last-signed record is malformed" })?;
         if record.origin != *origin {
-            return Err(ReadFault::Corrupt { what: "a signer's record names another log" });
+            return Err(ReadFault::Corrupt { what: "last-signed record belongs to a different log" });
         }
         Ok(Some(record))
     }
 
     async fn make_durable(&self, record: &LastSignState) -> Result<(), SignError> {
         let (key, value) = (record_key(&record.origin), Some(record.encode()));
-        // A caller may give up meanwhile: the record stays, and only forbids what was not computed here.
+        // Safe to cancel: the record stays, and forbids only logs that this node did not compute.
         match persist(&self.shards, vec![RowWrite { family: Family::Meta, key, value }]).await {
             true => Ok(()),
             false => Err(SignError::Stopping),
@@ -220,7 +220,7 @@ impl Signer {
                 QueryError::UnknownVault
                 | QueryError::HeightUnavailable { .. }
                 | QueryError::TooManyChanges { .. },
-            ) => Err(ReadFault::Corrupt { what: "a vault's log is shorter than its row says" }),
+            ) => Err(ReadFault::Corrupt { what: "vault log is shorter than its recorded size" }),
         }
     }
 }
@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_origin_has_its_own_record() {
+    fn record_key_is_unique_per_origin() {
         let origin = |vault, log_epoch| Origin {
             domain: "a.ledger".into(),
             vault: VaultRef::new(1, vault),

@@ -1,8 +1,7 @@
-//! Gives vaults in quarantine the state of a healthy replica.
+//! Repairs quarantined vaults by replacing the shard's local state with a snapshot from a healthy leader.
 //!
-//! Owns when that is tried, and when a vault may leave quarantine: its new log contains the checkpoint that a majority
-//! signed against the old one, and this node has never signed anything else. Must never take a state from a node that has
-//! vaults in quarantine itself.
+//! A leader is healthy if it has no quarantined vaults itself. A vault is released once its new log contains the
+//! checkpoint that a quorum signed, provided that this node has never signed a contradicting one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,13 +20,13 @@ use super::signer::{LogHead, SignError};
 use crate::cluster::ClusterAccess;
 use crate::error::Failure;
 
-/// Pause between two looks at the vaults in quarantine.
+/// Interval between checks of the quarantined vaults.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Time limit for the answer of a shard's leader.
+/// Timeout for the status request to a shard's leader.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Repairs each vault `pause` after it went into quarantine or the node started, once more later if that fails, and when an
-/// operator asks for it; without a pause only then.
+/// Repairs each vault `pause` after it was quarantined or the node started, retries once if that fails, and repairs on
+/// an operator's request. If `pause` is `None`, repairs run only on request.
 pub async fn run(services: Arc<SigningServices>, pause: Option<Duration>) {
     loop {
         sleep(POLL_INTERVAL).await;
@@ -48,7 +47,7 @@ async fn begin(services: &SigningServices, vault: VaultRef) {
     let Ok(row) = access.reader.tip(vault) else { return };
     if is_led_by_healthy(access, row.owner).await {
         services.quarantine.set_repair(vault, Repair::Running);
-        let reason = format!("the history of vault {vault} is not the signed one");
+        let reason = format!("the history of vault {vault} diverges from the signed history");
         access.shards.replace_state(row.owner, &reason);
     }
 }
@@ -60,7 +59,7 @@ async fn is_led_by_healthy(access: &ClusterAccess, shard: ShardId) -> bool {
         Some((_, _, leader)) => leader,
     };
     let Some(leader) = leader else {
-        // A hibernated replica knows none.
+        // A hibernated replica knows no leader.
         access.shards.wake(shard);
         return false;
     };
@@ -71,26 +70,26 @@ async fn is_led_by_healthy(access: &ClusterAccess, shard: ShardId) -> bool {
     answer.get_ref().node.as_ref().is_some_and(|node| node.diverged_vaults == 0)
 }
 
-/// Once the state is replaced, lets the vault leave quarantine, or notes why it cannot.
+/// Once the state is replaced, releases the vault from quarantine, or records why that is not possible.
 async fn finish(services: &SigningServices, vault: VaultRef, differs_at: u64) {
     match compare(services, vault, differs_at).await {
         Ok(None) => {
             services.quarantine.release(&services.access.shards, vault).await;
-            info!(%vault, "the vault has the signed history again and leaves quarantine");
+            info!(%vault, "repaired vault and released it from quarantine");
         }
         Ok(Some(Repair::Running)) => {}
         Ok(Some(repair)) => {
-            error!(%vault, ?repair, "the vault has a new state and stays in quarantine");
+            error!(%vault, ?repair, "failed to repair vault; it stays in quarantine");
             services.quarantine.set_repair(vault, repair);
         }
         Err(failure) => {
-            error!(%vault, %failure, "the vault's new state cannot be compared with the signed history");
+            error!(%vault, %failure, "failed to compare rebuilt vault with the signed history");
             services.quarantine.set_repair(vault, Repair::StillDiffers);
         }
     }
 }
 
-/// What keeps the vault in quarantine; `None` if nothing does.
+/// The repair state that keeps the vault in quarantine; `None` if the vault can be released.
 async fn compare(
     services: &SigningServices,
     vault: VaultRef,

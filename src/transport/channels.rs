@@ -1,7 +1,7 @@
-//! Connections to other nodes for requests, shared by all requests to a node.
+//! Pool of gRPC channels to peers, shared by all requests to a node.
 //!
-//! Owns the connection settings, the pool, the checksum that is added to each message, and the proof that a node sends it:
-//! a client's forwarded request must not change on the way. Raft's messages have their own connections and checksums.
+//! Each request carries this node's membership token, and each message a checksum, so that a forwarded request cannot
+//! be corrupted in transit. Raft messages have their own connections and checksums.
 //!
 //! Relayed streams use a second connection. A client that stops reading leaves its stream's data in the connection's
 //! flow-control window, which would otherwise block every other request to that node (head-of-line blocking).
@@ -98,7 +98,8 @@ pub fn endpoint(address: &str) -> Option<Endpoint> {
     Some(endpoint)
 }
 
-/// The pause before the next attempt: doubles from `min` to `max` with each failure, and is reduced by up to half at random.
+/// Exponential backoff with jitter: doubles from `min` to `max` with each failure, and is randomly reduced by up to
+/// half.
 pub(super) fn backoff(failures: u32, min: Duration, max: Duration) -> Duration {
     min.saturating_mul(1 << failures.min(16)).min(max).mul_f64(rand::random_range(0.5..=1.0))
 }
@@ -151,7 +152,7 @@ impl HttpBody for Summed {
         Poll::Ready(Some(match summed {
             Ok(Some(messages)) => Ok(Frame::data(messages)),
             // The encoder produces whole, uncompressed messages.
-            Ok(None) => Err(Status::internal("a message for another node is in pieces")),
+            Ok(None) => Err(Status::internal("cannot checksum a fragmented gRPC message")),
             Err(other) => Ok(other),
         }))
     }

@@ -1,11 +1,11 @@
-//! Proves that a request comes from a node: one that it forwards for a client, or one of its own.
+//! Signed bearer tokens that authenticate requests between nodes, whether forwarded for a client or the node's own.
 //!
-//! Owns the pass that is sent along: sender, receiver and expiry time, signed with the sender's node key. One pass
-//! serves all requests to a node for half an hour, so that both sides mostly compare text. Must never accept anything
-//! else as proof: clients can write whatever they want into a header.
+//! A token (pass) holds the sender, the receiver and an expiry time, signed with the sender's node key. It is reused
+//! for half an hour, so verification is usually a string comparison. No other header counts as proof, because clients
+//! can set any header.
 //!
-//! An eavesdropper between two nodes can copy a pass; preventing that takes transport security. A copy is valid only at
-//! the node or address that it names, until it expires.
+//! An eavesdropper can copy a token; preventing that requires transport security. A copy is valid only at the node or
+//! address that it names, until it expires.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The internal service: introductions, Raft frames, bootstrap, joining and cluster metadata.
+//! The internal `Peer` gRPC service: handshakes, Raft frames, bootstrap, joining and cluster metadata.
 //!
-//! Owns what other nodes may request from this one, and when. Must never accept anything from a node before checking
-//! its identity, nor acknowledge a change that must be durable before it is.
+//! A peer's identity is checked before anything is accepted from it, and durable changes are acknowledged only once
+//! they are on disk.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -41,15 +41,15 @@ use crate::membership::{
 
 /// How long a new stream may take to identify its sender.
 const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(5);
-/// An acknowledgment is sent after this many frames,
+/// An acknowledgment is sent after this many frames.
 const REPLY_FRAMES: u64 = 64;
-/// or with the next frame after this long.
+/// An acknowledgment is also sent with the first frame after this interval.
 const REPLY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whether a change of the node's standing was made, refused, or not written.
+/// The result of a change of the bootstrap state: applied, rejected, or failed to write.
 type Changed = Result<Result<(), PromiseRefusal>, StateError>;
 
-/// Answers other nodes. Runs in every phase of a node's life and refuses what the current phase does not allow.
+/// Serves peers in every phase of a node's life, and rejects requests that the current phase does not allow.
 #[derive(Clone, Debug)]
 pub struct PeerService {
     state: Arc<PeerState>,
@@ -71,12 +71,12 @@ impl PeerService {
     fn serving(&self) -> Result<&PeerServices, Refusal> {
         let refuse = |detail| self.state.refusal(RefusalReason::NotBootstrapped, detail);
         if self.state.established().is_none() {
-            return Err(refuse("this node belongs to no cluster yet"));
+            return Err(refuse("this node has not joined a cluster yet"));
         }
         self.state.serving().ok_or_else(|| refuse("this node is still starting"))
     }
 
-    /// Refuses to answer after a failed write: the disk may hold more than this node knows.
+    /// Fails requests after a failed write, because the disk may hold state that this node does not know.
     fn check_sound(&self) -> Result<(), Status> {
         match self.state.fault() {
             Some(fault) => Err(Failure::Store(fault.to_string()).into()),
@@ -104,8 +104,8 @@ impl PeerService {
         GenesisPromise::decode(bytes).map_err(malformed)
     }
 
-    /// Makes a durable change with the genesis that another founder sent. Returns this node's store, or why it refuses. A
-    /// failed store is an RPC error, not an answer.
+    /// Durably applies a peer's genesis. Returns this node's store ID, or a rejection. A store failure is an RPC error,
+    /// not a rejection.
     fn change_genesis(
         &self,
         purpose: Purpose,
@@ -198,7 +198,7 @@ impl PeerService {
         let peer = self.state.check_introduction(frame.identity.as_ref(), &*serving.book)?;
         let is_first = frame.sequence == 1 && frame.sender_store == peer.store().0;
         if !is_first || frame.messages.len() > FRAME_MESSAGES_MAX {
-            return Err(malformed("the first frame is not the sender's first".to_owned()));
+            return Err(malformed("invalid first frame: wrong sequence number, sender or message count".to_owned()));
         }
         Ok(peer)
     }
@@ -261,7 +261,7 @@ impl Peer for PeerService {
                 tokio::spawn(inbound.receive(frames, closing));
             }
             Err(refusal) => {
-                tracing::warn!(detail = %refusal.detail, "refused a stream of another node");
+                tracing::warn!(detail = %refusal.detail, "rejected Raft stream from peer");
                 refuse(refusal);
             }
         }
@@ -365,7 +365,7 @@ impl Peer for PeerService {
 }
 
 fn not_ready(_: Refusal) -> Failure {
-    Failure::not_ready("it does not serve the directory yet")
+    Failure::not_ready("the metadata service has not started yet")
 }
 
 /// A stream of metadata changes that ends when this node shuts down.
@@ -433,18 +433,18 @@ impl InboundStream {
     fn check(&self, frame: &Frame) -> Result<(), Refusal> {
         let malformed = |detail: &str| Err(self.state.refusal(RefusalReason::Malformed, detail));
         if frame.sender_store != self.peer.store().0 {
-            return malformed("a frame names another sender than its stream");
+            return malformed("frame sender does not match the stream's sender");
         }
         if frame.sequence != self.sequence + 1 {
-            return malformed("frames are not counted one by one");
+            return malformed("frame is out of sequence");
         }
         if frame.messages.len() > FRAME_MESSAGES_MAX {
-            return malformed("a frame carries too many messages");
+            return malformed("frame has too many messages");
         }
         self.state.check_still(&self.peer, &*self.book)
     }
 
-    /// Passes on all messages of a frame at once.
+    /// Delivers all messages of a frame to the shards in one batch.
     fn deliver(&self, messages: Vec<ledger_proto::internal::GroupMessage>) {
         let metrics = self.state.metrics();
         add(&metrics.frames_in, 1);
@@ -460,7 +460,7 @@ impl InboundStream {
         let damaged = count - messages.len();
         if damaged > 0 {
             add(&metrics.damaged, damaged as u64);
-            tracing::warn!(node = %self.peer.node(), damaged, "messages changed on their way here");
+            tracing::warn!(node = %self.peer.node(), damaged, "dropped corrupt Raft messages from peer");
         }
         self.sink.messages(self.peer.node(), messages);
     }

@@ -1,7 +1,7 @@
-//! Connections between nodes: Raft messages in frames, forwarded requests, and snapshots.
+//! Transport between nodes: batched Raft messages, forwarded requests, and snapshots.
 //!
-//! Owns the internal services, both client and server. Must never inspect a Raft message, nor block the driver's
-//! thread.
+//! This module has both the clients and the servers of the internal services. It treats Raft messages as opaque, and
+//! never blocks the driver's thread.
 
 pub mod channels;
 pub mod forwarding_proof;

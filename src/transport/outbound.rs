@@ -1,8 +1,8 @@
-//! Sends Raft messages over two connections per node, one for data and one for control. They are opened on demand and
-//! reopened when they break.
+//! Sends Raft messages over two connections (lanes) per peer, one for data and one for control.
 //!
-//! Owns the queues, reconnecting and reports of lost messages. When a data queue is full, data is dropped and the node
-//! is reported as unreachable. Control messages have their own queue and connection, so appends never delay a vote.
+//! Connections are opened on demand and reopened with exponential backoff. When a data queue is full, messages are
+//! dropped and the peer is reported as unreachable. Control messages have their own queue and connection, so appends
+//! never delay a vote.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -30,19 +30,19 @@ use crate::membership::metrics::add;
 use crate::membership::proof::{Purpose, draw_challenge};
 use crate::membership::{AddressBook, FrameSink, MESSAGE_BYTES_MAX, Membership, PeerState};
 
-/// Timeout for connecting, and for the answer to an introduction.
+/// Timeout for connecting, and for the handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Bounds of the transport.
+/// Queue limits and reconnect backoff of the transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TransportLimits {
-    /// Most bytes queued on a data lane.
+    /// Maximum number of bytes queued on a data lane.
     pub data_bytes_max: usize,
-    /// Most bytes queued on a control lane.
+    /// Maximum number of bytes queued on a control lane.
     pub control_bytes_max: usize,
-    /// First pause before reconnecting.
+    /// Initial reconnect backoff.
     pub backoff_min: Duration,
-    /// Longest pause.
+    /// Maximum reconnect backoff.
     pub backoff_max: Duration,
 }
 
@@ -60,23 +60,23 @@ impl Default for TransportLimits {
 /// Why a stream to a node ended or could not be opened.
 #[derive(Debug, Error)]
 enum LinkError {
-    #[error("the node's address is not known")]
+    #[error("peer address is unknown")]
     NoAddress,
-    #[error("`{0}` is no address")]
+    #[error("invalid address `{0}`")]
     BadAddress(String),
-    #[error("no connection: {0}")]
+    #[error("failed to connect: {0}")]
     Connect(#[from] tonic::transport::Error),
-    #[error("no answer in time")]
+    #[error("request timed out")]
     TimedOut,
-    #[error("the call failed: {}", .0.message())]
+    #[error("RPC failed: {}", .0.message())]
     Call(#[from] Status),
-    #[error("refused ({}): {}", reason_name(.0), .0.detail)]
+    #[error("rejected by peer ({}): {}", reason_name(.0), .0.detail)]
     Refused(Refusal),
-    #[error("not trusted ({}): {}", reason_name(.0), .0.detail)]
+    #[error("failed to authenticate peer ({}): {}", reason_name(.0), .0.detail)]
     Distrusted(Refusal),
-    #[error("the address leads to node {0}")]
+    #[error("the address belongs to node {0}")]
     OtherNode(NodeId),
-    #[error("the node ended the stream")]
+    #[error("peer closed the stream")]
     Ended,
 }
 
@@ -130,10 +130,10 @@ impl Transport {
 
     /// Sets the receiver of reports about unreachable nodes. Called once, when the driver runs.
     pub fn attach(&self, sink: Arc<dyn FrameSink>) {
-        assert!(self.shared.sink.set(sink).is_ok(), "a transport has one driver");
+        assert!(self.shared.sink.set(sink).is_ok(), "a transport must be attached only once");
     }
 
-    /// Ends all connections. Messages sent afterwards are lost.
+    /// Closes all connections. Messages sent afterwards are lost.
     pub fn close(&self) {
         self.shared.stop.send_replace(true);
     }
@@ -144,7 +144,7 @@ impl Transport {
         is_known(Lane::Data) || is_known(Lane::Control) || self.shared.book.address(node).is_some()
     }
 
-    /// The queue of a lane, whose task begins with the first message.
+    /// The queue of a lane. Its task is spawned on first use.
     fn queue(&self, node: NodeId, lane: Lane) -> Arc<LaneQueue> {
         if let Some(queue) = self.lanes.read().get(&(node, lane)) {
             return queue.clone();
@@ -188,7 +188,7 @@ impl Outbox for Transport {
                 Lane::Control => add(&metrics.dropped_control, 1),
             }
             if first && lane == Lane::Data && !lost.contains(&node) {
-                tracing::warn!(%node, "data for the node fills its queue; dropping until there is room");
+                tracing::warn!(%node, "send queue to peer is full; dropping Raft messages");
                 lost.push(node);
             }
         }
@@ -201,8 +201,8 @@ impl Outbox for Transport {
     }
 }
 
-/// Introduces this node to a store that has issued a challenge. Returns the introduction, the answer, and the challenge
-/// that the answer's proof must cover.
+/// Sends a handshake to a store that has issued a challenge. Returns the sent identity, the response, and the challenge
+/// that the response's proof must cover.
 pub(crate) async fn introduce_to(
     state: &PeerState,
     client: &mut PeerClient<Channel>,
@@ -246,7 +246,7 @@ impl LaneTask {
             self.queue.nonempty().await;
             let error = match self.connect().await {
                 Ok(replies) => {
-                    tracing::debug!(node = %self.node, lane = ?self.lane, "connected");
+                    tracing::debug!(node = %self.node, lane = ?self.lane, "connected to peer");
                     add(&self.shared.state.metrics().connects, 1);
                     (failures, is_reported) = (0, false);
                     let error = self.listen(replies).await;
@@ -264,13 +264,13 @@ impl LaneTask {
             let pause = backoff(failures, limits.backoff_min, limits.backoff_max);
             tokio::select! {
                 () = tokio::time::sleep(pause) => failures += 1,
-                // A node that has just connected to this one is reachable: retry at once.
+                // A node that has just connected to this one is reachable, so retry immediately.
                 _ = arrivals.changed() => failures = 0,
             }
         }
     }
 
-    /// Introduces this node and opens a stream that drains the queue.
+    /// Performs the handshake and opens a stream that drains the queue.
     async fn connect(&self) -> Result<tonic::Streaming<FrameReply>, LinkError> {
         let address = self.shared.book.address(self.node).ok_or(LinkError::NoAddress)?;
         let connected = self.connect_to(&address).await;
@@ -304,11 +304,12 @@ impl LaneTask {
         Ok(opened.map_err(|_| LinkError::TimedOut)??.into_inner())
     }
 
-    /// Introduces this node and checks the answering one. The accepted introduction is also valid for the stream.
+    /// Performs the handshake and authenticates the peer. Returns this node's identity, which is also valid for the
+    /// stream.
     async fn hello(&self, client: &mut PeerClient<Channel>) -> Result<PeerIdentity, LinkError> {
         let TransportState { state, book, .. } = &*self.shared;
         let probed = client.probe(ProbeRequest::default()).await?.into_inner();
-        // The proof is addressed to the store that the metadata names, whoever answers.
+        // The proof is addressed to the store in the metadata, whichever node responds.
         let to = match book.membership(self.node) {
             Membership::Member(store) => store,
             _ => return Err(LinkError::NoAddress),
@@ -324,7 +325,7 @@ impl LaneTask {
             }
             None => {
                 let reason = RefusalReason::Malformed;
-                return Err(LinkError::Distrusted(state.refusal(reason, "an empty answer")));
+                return Err(LinkError::Distrusted(state.refusal(reason, "empty response")));
             }
         };
         let checked = state.check_answer(&identity, &challenge, &**book);
@@ -365,10 +366,10 @@ impl LaneTask {
     fn lose(&self, error: &LinkError, is_reported: bool) {
         add(&self.shared.state.metrics().dropped_unsent, self.queue.clear() as u64);
         if is_reported {
-            tracing::debug!(node = %self.node, lane = ?self.lane, %error, "still not connected");
+            tracing::debug!(node = %self.node, lane = ?self.lane, %error, "peer is still unreachable");
             return;
         }
-        tracing::warn!(node = %self.node, lane = ?self.lane, %error, "the node cannot be reached");
+        tracing::warn!(node = %self.node, lane = ?self.lane, %error, "peer is unreachable");
         self.shared.report_unreachable(self.node);
     }
 

@@ -1,6 +1,6 @@
-//! Messages queued for one lane to one node, and the stream of frames that sends them.
+//! The bounded send queue of one lane to one peer, and the stream that batches its messages into frames.
 //!
-//! Owns the byte limit and the waker. Pushing must never block beyond a short lock, as it runs on the driver's thread.
+//! Pushing runs on the driver's thread, so it takes only a short lock and drops the message if the queue is full.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -28,14 +28,14 @@ const FRAME_MESSAGES: usize = 4096;
 const PAYLOAD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 64 * 1024;
 
 const _: () =
-    assert!(FRAME_MESSAGES <= FRAME_MESSAGES_MAX, "own frames pass the other side's check");
+    assert!(FRAME_MESSAGES <= FRAME_MESSAGES_MAX, "outgoing frames must be within the receiver's limit");
 const _: () = assert!(FRAME_BYTES + FRAME_MESSAGES * OVERHEAD_BYTES < MESSAGE_BYTES_MAX);
 
 /// What happened to a pushed message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PushOutcome {
     Queued,
-    /// It was dropped. `first` if it is the first one since there was room.
+    /// The message was dropped. `first` is true for the first drop since the queue last had space.
     Dropped {
         first: bool,
     },
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_waits_leaves_in_one_frame_in_order() {
+    fn queued_messages_are_batched_in_order() {
         let queue = LaneQueue::new(1 << 20);
         let mut stream = open(&queue);
         assert!(poll(&mut stream).is_none());
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_bounded_and_a_large_message_travels_alone() {
+    fn frame_size_is_bounded_except_for_single_large_message() {
         let queue = LaneQueue::new(64 << 20);
         let mut stream = open(&queue);
         for _ in 0..3 {
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_drops_and_reports_once_until_there_is_room() {
+    fn full_queue_drops_and_reports_once_until_drained() {
         let queue = LaneQueue::new(1000);
         let mut stream = open(&queue);
         assert_eq!(queue.push(message(1, 900)), PushOutcome::Queued);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_stream_ends_and_takes_nothing() {
+    fn replaced_stream_ends_without_taking_messages() {
         let queue = LaneQueue::new(1000);
         let mut earlier = open(&queue);
         let mut later = open(&queue);

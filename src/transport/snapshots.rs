@@ -1,7 +1,7 @@
-//! Snapshots between nodes: serves those that this node has created, and fetches those that it needs.
+//! Raft snapshot transfer: serves the snapshots that this node has created, and fetches those that it needs.
 //!
-//! Owns the number of concurrent transfers, their rate, and how an interrupted one resumes. Must never check the
-//! content of a snapshot: the shard creates, verifies and installs it, and a sender is not trusted.
+//! Transfers are pull-based, chunked, rate-limited and resumable, with limited concurrency. This module does not check
+//! the content: the shard creates, verifies and installs snapshots, and never trusts the sender.
 
 mod download;
 mod fetch;
@@ -19,7 +19,7 @@ pub use serve::{ServeLimits, SnapshotServer, SnapshotService};
 
 /// Receives the progress of snapshot transfers. Called from any thread; must not block.
 pub trait SnapshotReports: Send + Sync {
-    /// The receiver of a snapshot created here is alive, and has everything up to this byte of this file; zeros if
+    /// Reports that the receiver of a local snapshot is alive, and has everything up to this file and offset; zeros if
     /// unknown.
     fn progress(&self, shard: ShardId, id: SnapshotId, place: (u32, u64));
     /// A fetch ended. `verified` if the whole snapshot is durable and passed every check.
@@ -43,7 +43,7 @@ pub struct Requester {
     pub cluster: ClusterId,
     /// The node.
     pub node: NodeId,
-    /// Its data directory.
+    /// ID of the node's store.
     pub store: StoreId,
 }
 
@@ -53,8 +53,8 @@ impl From<&NodeIdentity> for Requester {
     }
 }
 
-/// A point at which a test can pause or end a real process; compiles to nothing without the feature `failpoints`. A log
-/// line shows the test that the process has reached it. It may block its thread, so use it only in blocking code.
+/// A point at which a test can pause or kill a real process; compiles to nothing without the `failpoints` feature. A
+/// log line tells the test that the process has reached it. It may block its thread, so use it only in blocking code.
 macro_rules! fail_point {
     ($name:literal) => {
         #[cfg(feature = "failpoints")]

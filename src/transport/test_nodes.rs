@@ -182,7 +182,7 @@ impl AddressBook for TestBook {
     }
 }
 
-/// A directory service that registers every store as node 1,000 plus the store's first byte.
+/// A metadata service that registers every store as node 1,000 plus the store's first byte.
 #[derive(Default)]
 pub(crate) struct TestDirectory {
     taken: Mutex<Vec<String>>,
@@ -200,7 +200,7 @@ impl TestDirectory {
         *self.leader.lock() = Some(leader.to_owned());
     }
 
-    /// Sends this to everybody who follows it, whatever they ask for.
+    /// Sends these deltas to every follower, regardless of the requested revision.
     pub(crate) fn tell(&self, deltas: Vec<internal::DirectoryDelta>) {
         *self.told.lock() = Some(deltas);
     }
@@ -274,7 +274,7 @@ impl TestNode {
         TestNode { address, state, rows, sink, book, directory, server }
     }
 
-    /// Lets the service accept messages and answer from the cluster metadata.
+    /// Lets the service accept messages and serve the cluster metadata.
     pub(crate) fn serve(&self) {
         self.state.serve(PeerServices {
             sink: self.sink.clone(),
@@ -288,7 +288,7 @@ impl TestNode {
         PeerClient::new(endpoint.connect().await.expect("connects"))
     }
 
-    /// Introduces somebody to this node. Returns the reason if the node refuses.
+    /// Sends a handshake with this identity to the node. Returns the reason if it is rejected.
     pub(crate) async fn greet(&self, identity: PeerIdentity) -> Option<RefusalReason> {
         let lane = internal::Lane::Data.into();
         let request = HelloRequest { identity: Some(identity), lane, challenge: Vec::new() };
@@ -378,7 +378,7 @@ pub(crate) async fn pair() -> (TestNode, TestNode) {
         introduce(&node.book, &first, &second);
         node.serve();
     }
-    // Each has the other as its only voter, so that a single refusal is a majority.
+    // Each has the other as its only voter, so that a single rejection is a quorum.
     first.state.remember_voters(&[voter(2, &second)]).expect("writes");
     second.state.remember_voters(&[voter(1, &first)]).expect("writes");
     (first, second)
@@ -390,7 +390,7 @@ pub(crate) fn voter(number: u64, node: &TestNode) -> Voter {
     Voter { node: NodeId(number), store: *store, public_key: credentials.public_key() }
 }
 
-/// Limits with short pauses.
+/// Limits with a short backoff.
 pub(crate) fn limits() -> TransportLimits {
     let backoff_max = Duration::from_millis(100);
     TransportLimits { backoff_min: Duration::from_millis(10), backoff_max, ..Default::default() }
@@ -410,7 +410,7 @@ pub(crate) fn message(number: u64, lane: Lane, bytes: usize) -> OutMessage {
     OutMessage { node: NodeId(2), lane, message }
 }
 
-/// A node's introduction to another one, with a change made before the proof.
+/// A node's handshake identity for another node, with a change applied before it is signed.
 pub(crate) async fn introduction(
     to: &TestNode,
     state: &PeerState,

@@ -1,4 +1,4 @@
-//! The transport over loopback: order, refusals, reconnecting, loss.
+//! Tests of the transport over loopback: ordering, rejections, reconnects and message loss.
 
 use std::time::{Duration, Instant};
 
@@ -56,7 +56,7 @@ async fn messages_arrive_once_and_in_order_in_few_frames() {
 }
 
 #[tokio::test]
-async fn frames_are_acknowledged_now_and_then() {
+async fn frames_are_acknowledged_periodically() {
     let (first, second) = pair().await;
     let transport = first.transport(&first.state, limits());
     let metrics = first.state.metrics().clone();
@@ -73,7 +73,7 @@ async fn frames_are_acknowledged_now_and_then() {
 }
 
 #[tokio::test]
-async fn a_restarted_node_is_found_again() {
+async fn transport_reconnects_to_restarted_peer() {
     let (first, mut second) = pair().await;
     let transport = first.transport(&first.state, limits());
     transport.send(vec![message(1, Lane::Data, 10), message(2, Lane::Control, 10)]);
@@ -96,7 +96,7 @@ async fn a_restarted_node_is_found_again() {
 }
 
 #[tokio::test]
-async fn a_node_that_comes_back_is_not_waited_for() {
+async fn transport_skips_backoff_when_peer_connects() {
     let (first, mut second) = pair().await;
     let patient = TransportLimits {
         backoff_min: 10 * PATIENCE,
@@ -118,7 +118,7 @@ async fn a_node_that_comes_back_is_not_waited_for() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_away_is_reported_once_a_lane() {
+async fn unreachable_peer_is_reported_once_per_lane() {
     let (first, mut second) = pair().await;
     second.stop().await;
     let transport = first.transport(&first.state, limits());
@@ -134,7 +134,7 @@ async fn a_node_that_is_away_is_reported_once_a_lane() {
 }
 
 #[tokio::test]
-async fn a_full_data_queue_drops_data_and_reports_but_keeps_control() {
+async fn full_data_queue_drops_data_but_not_control_messages() {
     let (first, second) = pair().await;
     // Accepts connections but never answers, so that everything stays queued.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -152,7 +152,7 @@ async fn a_full_data_queue_drops_data_and_reports_but_keeps_control() {
 }
 
 #[tokio::test]
-async fn a_node_of_another_cluster_is_refused() {
+async fn handshake_rejects_node_of_another_cluster() {
     let (_, second) = pair().await;
     let unknown_peer = TestNode::start(3, 1, MemoryRows::new()).await;
     let founders = vec![unknown_peer.state.local().founder()];
@@ -170,7 +170,7 @@ async fn a_node_of_another_cluster_is_refused() {
     let reported = |sink: &TestSink| sink.unreachable.lock().contains(&NodeId(2));
     unknown_peer.sink.wait("the refusal counts as a loss", reported).await;
 
-    // A stream without a prior introduction is checked on its own.
+    // A stream without a prior handshake is checked on its own.
     let mut identity = unknown_peer.state.identity();
     identity.node_id = 1;
     let store = unknown_peer.state.local().store;
@@ -186,7 +186,7 @@ async fn a_node_of_another_cluster_is_refused() {
 }
 
 #[tokio::test]
-async fn identities_are_checked_one_by_one() {
+async fn handshake_checks_each_identity_field() {
     let (first, second) = pair().await;
     let own = introduction(&second, &first.state, |_| ()).await;
     assert_eq!(second.greet(own.clone()).await, None);
@@ -207,7 +207,7 @@ async fn identities_are_checked_one_by_one() {
 }
 
 #[tokio::test]
-async fn before_a_cluster_there_is_nothing_to_ask() {
+async fn service_rejects_requests_before_bootstrap() {
     let node = TestNode::start(1, 3, MemoryRows::new()).await;
     let other = TestNode::start(2, 3, MemoryRows::new()).await;
     assert_eq!(node.greet(other.state.identity()).await, Some(RefusalReason::NotBootstrapped));
@@ -217,7 +217,7 @@ async fn before_a_cluster_there_is_nothing_to_ask() {
 }
 
 #[tokio::test]
-async fn a_stream_that_breaks_its_rules_ends() {
+async fn stream_ends_on_sequence_gap() {
     let (first, second) = pair().await;
     let store = first.state.local().store;
     let identity = introduction(&second, &first.state, |_| ()).await;
@@ -235,7 +235,7 @@ async fn a_stream_that_breaks_its_rules_ends() {
 }
 
 #[tokio::test]
-async fn stream_of_unknown_node_is_refused_until_its_key_is_known() {
+async fn stream_of_unknown_node_is_rejected_until_its_key_is_known() {
     let (first, second) = pair().await;
     // Under an unknown ID, with a member's store: an open stream would keep that store alive after its process ended.
     let identity = introduction(&second, &first.state, |own| own.node_id = 77).await;
@@ -258,7 +258,7 @@ async fn stream_of_unknown_node_is_refused_until_its_key_is_known() {
 }
 
 #[tokio::test]
-async fn a_closing_node_lets_its_server_finish() {
+async fn shutdown_closes_open_streams() {
     let (first, mut second) = pair().await;
     let transport = first.transport(&first.state, limits());
     transport.send(vec![message(1, Lane::Data, 10)]);

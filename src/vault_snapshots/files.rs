@@ -1,7 +1,7 @@
-//! Files of vault snapshots: their location, creation and removal.
+//! File layout of vault snapshots: naming, atomic creation, pruning and disk space checks.
 //!
-//! Owns names, write order and disk space. A snapshot exists once its manifest does; the file gets its name before
-//! that. Must never touch a file whose name does not match.
+//! The manifest is the commit point: a snapshot exists once its manifest does, and the data file is renamed into place
+//! before that. Files whose names do not match the pattern are never touched.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -62,7 +62,7 @@ impl Files {
         self.folder(vault).join(file_name(vault, height))
     }
 
-    /// Begins a file. Errors: the disk is too full.
+    /// Starts writing a snapshot file. Errors if the disk is too full.
     pub(super) fn grow<'a>(
         &'a self,
         vault: VaultRef,
@@ -70,16 +70,16 @@ impl Files {
         go_on: &'a dyn Fn() -> bool,
     ) -> Outcome<SnapshotWriter<'a>> {
         let folder = self.folder(vault);
-        create_directories(&folder).map_err(failed("make", &folder))?;
+        create_directories(&folder).map_err(failed("create", &folder))?;
         self.check_room()?;
         let path = self.path(vault, height);
-        let file = AtomicFile::create(&path, IfExists::Replace).map_err(failed("make", &path))?;
+        let file = AtomicFile::create(&path, IfExists::Replace).map_err(failed("create", &path))?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, MeasuredWriter::new(file));
         Ok(SnapshotWriter { out, path, vault, synced: 0, files: self, go_on })
     }
 
     fn check_room(&self) -> Outcome<()> {
-        let space = DiskSpace::of(&self.root).map_err(failed("look at the disk of", &self.root))?;
+        let space = DiskSpace::of(&self.root).map_err(failed("measure the free space of", &self.root))?;
         let (free, min) = (space.free_bytes, (self.reserve)(space.total_bytes));
         if free < min { Err(VaultSnapshotError::DiskSpace { free, min }) } else { Ok(()) }
     }
@@ -93,8 +93,9 @@ impl Files {
         }
     }
 
-    /// Gives a written file its name and a manifest, unless `is_wanted` returns false, and removes the vault's surplus
-    /// snapshots. A concurrent removal of the vault's files happens before `is_wanted` is called, or after this.
+    /// Renames a written file into place and adds its manifest, unless `is_wanted` fails, then prunes the vault's old
+    /// snapshots. A concurrent removal of the vault's files happens either before `is_wanted` is called or after this
+    /// returns.
     pub(super) fn publish(
         &self,
         written: FinishedSnapshot,
@@ -112,11 +113,11 @@ impl Files {
         let is_alone = self.changing.lock();
         is_wanted()?;
         let made = made.map_err(|error| self.write_failed(&manifest_path, error))?;
-        file.commit().map_err(failed("name", &path))?;
+        file.commit().map_err(failed("commit", &path))?;
         if let Err(error) = made.commit() {
             // Without a manifest it does not count as a snapshot.
             let _ = fs::remove_file(&path);
-            return Err(failed("name", &manifest_path)(error));
+            return Err(failed("commit", &manifest_path)(error));
         }
         let folder = self.folder(vault);
         prune(&folder, vault).map_err(failed("remove old snapshots in", &folder))?;
@@ -186,14 +187,14 @@ pub(super) struct FinishedSnapshot {
 }
 
 impl FinishedSnapshot {
-    /// Its length and digest.
+    /// The file's length and digest.
     pub(super) fn measure(&self) -> Measure {
         self.measure.clone()
     }
 }
 
 impl SnapshotWriter<'_> {
-    /// Writes a page of items. Errors: the caller stopped it, or the disk is too full.
+    /// Writes a page of items. Errors if the caller cancelled the snapshot, or the disk is too full.
     pub(super) fn page(
         &mut self,
         write: impl FnOnce(&mut BufWriter<MeasuredWriter<AtomicFile>>) -> io::Result<()>,
@@ -222,7 +223,7 @@ impl SnapshotWriter<'_> {
         write(&mut self.out).map_err(|error| self.files.write_failed(&self.path, error))
     }
 
-    /// Makes all of it durable.
+    /// Flushes and syncs the file.
     pub(super) fn finish(mut self) -> Outcome<FinishedSnapshot> {
         self.wrote(|out| {
             out.flush()?;
@@ -288,7 +289,7 @@ fn leftovers(folder: &Path, vault: VaultRef) -> io::Result<Vec<PathBuf>> {
 fn prune(folder: &Path, vault: VaultRef) -> io::Result<()> {
     let snapshots = listed(folder, vault)?;
     for (path, _) in snapshots.into_values().rev().skip(KEPT_PER_VAULT) {
-        // The manifest goes first: if a crash follows, the file does not count as a snapshot.
+        // Remove the manifest first, so that after a crash the file does not count as a snapshot.
         let manifest = VaultSnapshotManifest::path(&path);
         if manifest.exists() {
             fs::remove_file(manifest)?;
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_snapshots_of_a_vault_stay() {
+    fn prune_keeps_newest_snapshots() {
         let bench = bench(|_| 0);
         for height in [9, 10, 2, 11, 100] {
             bench.write(height, &|| Ok(())).unwrap();
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_of_a_snapshot_that_ends_early() {
+    fn aborted_snapshot_leaves_no_files() {
         let bench = bench(|_| 0);
         let refused = bench.write(1, &|| Err(VaultSnapshotError::Deleted));
         assert!(matches!(refused, Err(VaultSnapshotError::Deleted)));
@@ -373,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_refuses_and_keeps_what_is_there() {
+    fn full_disk_rejects_snapshot_and_keeps_existing_ones() {
         let mut bench = bench(|_| 0);
         bench.write(1, &|| Ok(())).unwrap();
         bench.files.reserve = |_| u64::MAX;
@@ -394,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_whole_goes_at_the_start_and_nothing_else() {
+    fn remove_leftovers_deletes_only_incomplete_files() {
         let bench = bench(|_| 0);
         assert_eq!(bench.files.remove_leftovers().unwrap(), 0);
         bench.write(7, &|| Ok(())).unwrap();
@@ -414,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn the_files_of_vaults_that_go_are_removed_and_one_that_is_written_is_not_shown() {
+    fn remove_vaults_deletes_files_and_blocks_pending_publish() {
         let bench = bench(|_| 0);
         bench.write(7, &|| Ok(())).unwrap();
         assert!(bench.files.remove_vaults(&|_| false).unwrap().is_empty());

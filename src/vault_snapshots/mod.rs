@@ -1,8 +1,8 @@
-//! Persistent snapshots of single vaults: a vault's content at one height, written on request.
+//! Vault snapshots: files with one vault's content at one height, written on request.
 //!
-//! Owns the directory `vault-snapshots` in the data directory: which files are in it, that each of them is complete,
-//! and that it has the same lines as an export. Must never block a shard while it reads, nor keep the content of a
-//! purged vault, nor hold more than a page of it in memory.
+//! They are stored under `vault-snapshots` in the data directory, in the same line format as an export. The content is
+//! streamed page by page from a consistent view, without blocking the shard. The snapshots of a purged vault are
+//! deleted.
 
 mod files;
 
@@ -27,20 +27,20 @@ pub const KEPT_PER_VAULT: usize = 3;
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum VaultSnapshotError {
-    /// The vault cannot be read here.
+    /// The vault cannot be read locally.
     #[error(transparent)]
     Query(#[from] QueryError),
     #[error("the vault was deleted")]
     Deleted,
-    #[error("the snapshot was stopped")]
+    #[error("the snapshot was cancelled")]
     Stopped,
-    #[error("the disk has {free} bytes left, and the last {min} are not for snapshots")]
+    #[error("not enough disk space for a snapshot: {free} bytes are free, and {min} are reserved")]
     DiskSpace { free: u64, min: u64 },
-    #[error("cannot {doing} {}: {source}", path.display())]
+    #[error("failed to {doing} {}: {source}", path.display())]
     File { doing: &'static str, path: PathBuf, source: io::Error },
 }
 
-/// Who writes a snapshot, for its manifest.
+/// The origin of a snapshot, as recorded in its manifest.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer<'a> {
     /// The cluster's domain.
@@ -52,7 +52,7 @@ pub struct Writer<'a> {
 /// A complete and durable snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VaultSnapshot {
-    /// Its height.
+    /// Block height of the snapshot.
     pub height: u64,
     /// The state root at that height.
     pub state_root: Digest,
@@ -72,16 +72,16 @@ impl VaultSnapshots {
         let files = Files::new(data_dir, files::reserve_bytes);
         match files.remove_leftovers() {
             Ok(0) => {}
-            Ok(count) => info!(count, "what was left of unfinished snapshots of vaults is removed"),
+            Ok(count) => info!(count, "removed incomplete vault snapshot files"),
             // They only use disk space, and the next start tries again.
-            Err(error) => warn!(%error, "unfinished snapshots of vaults cannot be removed"),
+            Err(error) => warn!(%error, "failed to remove incomplete vault snapshot files"),
         }
         VaultSnapshots { files }
     }
 
-    /// Writes a vault's content at its tip here, from a consistent view that blocks nobody. If there is already a
-    /// snapshot of the same block, it is returned: its bytes would be the same. Blocking and slow; `go_on` is called
-    /// every few thousand items, and if it returns false, nothing is left on the disk.
+    /// Writes a vault's content at its local tip, from a consistent view that blocks no writer. An existing snapshot of
+    /// the same block is reused, because its bytes would be identical. Blocking and slow. `go_on` is called every few
+    /// thousand items; if it returns false, the snapshot is cancelled and leaves no files.
     pub fn create(
         &self,
         reader: &StateReader,
@@ -90,7 +90,7 @@ impl VaultSnapshots {
         go_on: &dyn Fn() -> bool,
     ) -> Result<VaultSnapshot, VaultSnapshotError> {
         let view = reader.view();
-        // Asked after the view was made: only then is it one that the caller wants.
+        // Check after the view was taken, because only then is the view known to be one that the caller wants.
         if !go_on() {
             return Err(VaultSnapshotError::Stopped);
         }
@@ -126,7 +126,7 @@ impl VaultSnapshots {
         Ok(snapshot)
     }
 
-    /// Removes the files of vaults that are purged here. What cannot be removed or checked now is left to the next
+    /// Removes the files of locally purged vaults. Anything that cannot be removed or checked now is left to the next
     /// call.
     pub fn remove_purged(&self, reader: &StateReader) {
         let is_purged = |vault| {
@@ -136,10 +136,10 @@ impl VaultSnapshots {
         match self.files.remove_vaults(&is_purged) {
             Ok(removed) => {
                 for vault in removed {
-                    info!(%vault, "the snapshots of a purged vault are removed");
+                    info!(%vault, "removed snapshots of purged vault");
                 }
             }
-            Err(error) => warn!(%error, "the snapshots of purged vaults cannot be removed"),
+            Err(error) => warn!(%error, "failed to remove snapshots of purged vaults"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The typed view follows deltas, detects gaps and rejects malformed values.
+//! Tests of the metadata cache: applying deltas, detecting gaps and rejecting malformed values.
 
 use std::num::NonZeroUsize;
 
@@ -15,7 +15,7 @@ fn delta(base: u64, revision: u64, script: &str) -> Delta {
     Delta { base, revision, changes: changes(script) }
 }
 
-/// A directory at revision 3 with two shards on three nodes.
+/// A cache at revision 3 with two data shards on three nodes.
 fn small(scope: VaultScope) -> Directory {
     let directory = Directory::new(scope);
     let entities = changes(
@@ -52,7 +52,7 @@ fn known(directory: &Directory, vault: &str) -> String {
 }
 
 #[test]
-fn tables_are_read_by_every_key() {
+fn cache_supports_lookup_by_every_key() {
     let directory = small(VaultScope::All);
     assert_eq!(directory.revision(), 3);
     assert_eq!(directory.node(NodeId(2)).expect("node 2").address, "b:1");
@@ -73,7 +73,7 @@ fn tables_are_read_by_every_key() {
 }
 
 #[test]
-fn vaults_are_listed_in_pages_by_namespace_or_all() {
+fn cache_lists_vaults_in_pages() {
     let directory = small(VaultScope::All);
     let more = delta(3, 4, "vault 1/2 on 1 epoch 1 Active\nvault 2/7 on 1 epoch 1 Active");
     assert_eq!(directory.apply_delta(&more), Ok(true));
@@ -94,7 +94,7 @@ fn vaults_are_listed_in_pages_by_namespace_or_all() {
 }
 
 #[test]
-fn the_numbers_of_vaults_are_kept() {
+fn cache_tracks_shard_vault_counts() {
     let directory = small(cached(1));
     let count =
         |value: Option<Vec<u8>>| vec![EntityChange { key: "shard-vaults/1".to_owned(), value }];
@@ -108,7 +108,7 @@ fn the_numbers_of_vaults_are_kept() {
 }
 
 #[test]
-fn deltas_follow_each_other_and_gaps_are_reported() {
+fn delta_applies_in_order_and_reports_gaps() {
     let directory = small(VaultScope::All);
     let gap = DirectoryError::Gap { have: 3, base: 4 };
     assert_eq!(directory.apply_delta(&delta(4, 5, "node 4 d:1")), Err(gap));
@@ -133,7 +133,7 @@ fn deltas_follow_each_other_and_gaps_are_reported() {
 }
 
 #[test]
-fn replacing_drops_what_is_gone_but_never_goes_back() {
+fn replace_drops_old_entities_and_ignores_older_revision() {
     let directory = small(VaultScope::All);
     assert_eq!(directory.replace(2, &changes("node 9 z:1")), Ok(false));
     assert_eq!(directory.nodes().len(), 3);
@@ -146,7 +146,7 @@ fn replacing_drops_what_is_gone_but_never_goes_back() {
 }
 
 #[test]
-fn a_revision_that_was_made_up_can_be_taken_back() {
+fn retract_allows_replacing_forged_revision() {
     let directory = small(cached(2));
     assert_eq!(directory.replace(u64::MAX, &changes("node 9 z:1")), Ok(true));
     assert_eq!(directory.replace(5, &changes("node 1 a:1")), Ok(false));
@@ -157,7 +157,7 @@ fn a_revision_that_was_made_up_can_be_taken_back() {
 }
 
 #[test]
-fn a_name_leads_to_the_node_that_was_not_removed() {
+fn node_named_skips_removed_nodes() {
     let directory = small(VaultScope::All);
     let renamed = |id: u64, state| {
         let node = directory.node(NodeId(1)).expect("node 1");
@@ -174,7 +174,7 @@ fn a_name_leads_to_the_node_that_was_not_removed() {
 }
 
 #[test]
-fn a_partial_directory_comes_to_hold_all_vaults() {
+fn partial_cache_becomes_complete() {
     let directory = small(cached(2));
     assert!(!directory.holds_all_vaults());
     let all = changes("vault 1/0 on 1 epoch 1 Active\nvault 1/1 on 2 epoch 1 Active");
@@ -190,7 +190,7 @@ fn a_partial_directory_comes_to_hold_all_vaults() {
 }
 
 #[test]
-fn malformed_changes_change_nothing() {
+fn delta_with_malformed_entity_changes_nothing() {
     let directory = small(VaultScope::All);
     let bad = delta(3, 4, "node 4 d:1\nother node/5");
     let error = directory.apply_delta(&bad).expect_err("node/5 is no node");
@@ -202,7 +202,7 @@ fn malformed_changes_change_nothing() {
 }
 
 #[test]
-fn a_partial_directory_caches_the_vaults_that_it_was_sent() {
+fn partial_cache_evicts_least_recently_used_vault() {
     let directory = small(cached(2));
     assert_eq!(known(&directory, "1/1"), "NotCached");
     directory.learn_vault(3, vault_entity("1/1", 2, 1, "Active"));
@@ -214,7 +214,7 @@ fn a_partial_directory_caches_the_vaults_that_it_was_sent() {
 }
 
 #[test]
-fn older_knowledge_of_a_vault_never_replaces_newer() {
+fn partial_cache_ignores_stale_vault_lookup() {
     let directory = small(cached(8));
     directory.learn_vault(5, vault_entity("1/1", 1, 2, "Active"));
     directory.learn_vault(4, vault_entity("1/1", 2, 1, "Active"));
@@ -234,7 +234,7 @@ fn older_knowledge_of_a_vault_never_replaces_newer() {
 }
 
 #[test]
-fn each_node_finds_the_tombstones_of_its_own_replicas() {
+fn tombstones_are_listed_by_node() {
     let directory = small(VaultScope::All);
     let stones = |node| -> Vec<(u64, u64)> {
         let stones = directory.tombstones_on(NodeId(node));
@@ -252,7 +252,7 @@ fn each_node_finds_the_tombstones_of_its_own_replicas() {
 }
 
 #[test]
-fn a_cluster_is_open_unless_it_was_closed_or_may_have_been() {
+fn authorization_counts_as_enabled_until_known_disabled() {
     let directory = Directory::new(VaultScope::All);
     assert!(directory.is_open() && directory.is_settled());
     directory.expect_changes();

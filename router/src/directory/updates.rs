@@ -1,8 +1,7 @@
-//! How this node's copy of the metadata follows `_system`.
+//! Applies full loads and deltas from `_system` to the metadata cache.
 //!
-//! Owns which entities matter for routing, how their keys are parsed, and the rule by which revisions follow each
-//! other. A missing revision is reported, malformed entities change nothing, and what was looked up never replaces
-//! newer data.
+//! Only the entities that routing uses are decoded. Updates are atomic: a revision gap or a malformed entity is
+//! reported and changes nothing. The result of a vault lookup never replaces newer data.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -42,19 +41,19 @@ pub struct Delta {
     pub changes: Vec<EntityChange>,
 }
 
-/// Why changes are not applied.
+/// Why a metadata update was not applied.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum DirectoryError {
-    #[error("the directory is at revision {have}, the changes begin after {base}")]
+    #[error("metadata revision gap: the cache is at revision {have}, but the delta starts after {base}")]
     Gap { have: u64, base: u64 },
     /// A value does not match its key or cannot be decoded.
-    #[error("directory entity {key}: {source}")]
+    #[error("malformed metadata entity {key}: {source}")]
     Malformed { key: String, source: DecodeError },
 }
 
 impl Directory {
-    /// Replaces the content with all entities of a revision. Returns false and changes nothing if the directory holds a
+    /// Replaces the content with all entities of a revision. Returns false and changes nothing if the cache holds a
     /// newer revision. Errors change nothing.
     pub fn replace(
         &self,
@@ -64,8 +63,8 @@ impl Directory {
         self.replace_tables(revision, entities, VaultTable::clear)
     }
 
-    /// Like [`Directory::replace`], with the entities of every vault included: from then on the directory holds all
-    /// vaults. For a node that has received a replica of `_system`.
+    /// Like [`Directory::replace`], but the entities include every vault, and the cache holds all vaults from then on.
+    /// Used when the node gains a replica of `_system`.
     pub fn replace_with_all_vaults(
         &self,
         revision: u64,
@@ -94,15 +93,15 @@ impl Directory {
         Ok(true)
     }
 
-    /// Notes whether the cluster is closed, for those who ask all the time.
+    /// Copies the authorization mode into the atomic flag that every request reads.
     fn note_access(&self, tables: &Tables) {
         if tables.cluster.is_some() {
             self.is_closed.store(tables.access.is_closed(), Ordering::Relaxed);
         }
     }
 
-    /// Gives the revision up, as that of a single node that made it up. The content stays until the next one comes, whose
-    /// revision may be lower.
+    /// Resets the revision to 0, for example because a peer forged it. The content stays until the next full load,
+    /// which may have a lower revision.
     pub fn retract(&self) {
         self.tables.write().revision = 0;
     }
@@ -112,10 +111,10 @@ impl Directory {
         *self.vaults.lock() = VaultTable::new(VaultScope::Cached(cached));
     }
 
-    /// Applies changes. Returns false and changes nothing if the directory is already at their revision or beyond.
-    /// Errors change nothing; after a gap the caller must fetch the missing changes or the whole content.
+    /// Applies a delta. Returns false and changes nothing if the cache is already at or beyond its revision. Errors
+    /// change nothing; after a gap the caller must fetch the missing deltas or the full content.
     pub fn apply_delta(&self, delta: &Delta) -> Result<bool, DirectoryError> {
-        assert!(delta.base < delta.revision, "a delta leads forward");
+        assert!(delta.base < delta.revision, "a delta must advance the revision");
         let mut tables = self.tables.write();
         if delta.revision <= tables.revision {
             return Ok(false);
@@ -129,8 +128,8 @@ impl Directory {
         Ok(true)
     }
 
-    /// Caches a vault that was looked up on another node at `revision`. Older data never replaces newer. A directory that
-    /// holds all vaults waits for the change instead.
+    /// Caches a vault that was looked up on another node at `revision`. Older data never replaces newer. Does nothing
+    /// in a cache that holds all vaults, which receives the change as a delta.
     pub fn learn_vault(&self, revision: u64, entity: VaultEntity) {
         if let VaultTable::Cached(vaults) = &mut *self.vaults.lock() {
             let known = vaults.peek(&entity.vault);
@@ -140,8 +139,8 @@ impl Directory {
         }
     }
 
-    /// The same in place of what is known, whatever revision that claims: it sent a request to a shard that does not have
-    /// the vault.
+    /// Like `learn_vault`, but overwrites the cached entity regardless of its revision. Used after that entity routed a
+    /// request to a shard that does not own the vault.
     pub fn correct_vault(&self, revision: u64, entity: VaultEntity) {
         if let VaultTable::Cached(vaults) = &mut *self.vaults.lock() {
             vaults.put(entity.vault, CachedVault { entity, revision });
@@ -259,7 +258,7 @@ enum TypedChange {
     Recovery(ShardId, Option<RecoveryEntity>),
     Bundle(u64, Option<TrustBundle>),
     Tombstone(ShardId, ReplicaId, Option<TombstoneEntity>),
-    /// With its key, as the identity is not in it.
+    /// Includes the entity key, under which the grant is stored or deleted.
     Grant(String, Option<GrantEntity>),
     Closed(bool),
 }
@@ -309,7 +308,7 @@ impl TypedChange {
                 let sequence = number(name)?;
                 let bundle = value.map(TrustBundle::decode).transpose()?;
                 if bundle.as_ref().is_some_and(|bundle| bundle_key(bundle.sequence) != key) {
-                    let rule = "names another bundle than its key";
+                    let rule = "has a sequence number that does not match its key";
                     return Err(DecodeError::Invalid { field: "trust bundle", rule });
                 }
                 TypedChange::Bundle(sequence, bundle)
@@ -347,7 +346,7 @@ fn named<E: SystemEntity>(
     let entity: Option<E> = decode(value)?;
     match entity {
         Some(entity) if own_key(&entity) != key => {
-            Err(DecodeError::Invalid { field: E::KIND, rule: "names another entity than its key" })
+            Err(DecodeError::Invalid { field: E::KIND, rule: "has an ID that does not match its key" })
         }
         entity => Ok(entity),
     }
@@ -372,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_canonical_keys_are_read() {
+    fn change_accepts_only_canonical_keys() {
         for key in [
             "node/7",
             "shard/0",
@@ -408,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_under_another_key_is_refused() {
+    fn change_rejects_value_under_wrong_key() {
         let shard = ShardEntity { id: ShardId(3), epoch: 1, replicas: Vec::new() }.encode();
         assert!(matches!(TypedChange::read("shard/3", Some(&shard)), Ok(Some(_))));
         assert!(TypedChange::read("shard/4", Some(&shard)).is_err());

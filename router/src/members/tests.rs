@@ -1,4 +1,4 @@
-//! Replacements that are planned, and each step towards the members in a shard's entity.
+//! Tests of replacement planning and of the steps of a membership change.
 
 mod model;
 
@@ -51,7 +51,7 @@ pub(crate) fn change(
     shard.epoch += 1;
 }
 
-/// One replica in the place of another.
+/// Replaces one replica with another.
 pub(crate) fn replace(
     shard: &mut ShardEntity,
     old: ReplicaId,
@@ -79,7 +79,7 @@ fn written(plan: &[Replacement]) -> Vec<String> {
 }
 
 #[test]
-fn a_removed_nodes_replicas_go_to_the_node_with_its_name_few_at_a_time() {
+fn replacement_goes_to_node_with_same_name_with_limited_concurrency() {
     let nodes = [
         node(1, "a", NodeState::Active),
         node(2, "b", NodeState::Active),
@@ -101,7 +101,7 @@ fn a_removed_nodes_replicas_go_to_the_node_with_its_name_few_at_a_time() {
 }
 
 #[test]
-fn nothing_is_planned_without_somebody_to_take_the_place() {
+fn replacement_is_not_planned_without_successor_node() {
     let shards = [shard(1, &[1, 2, 3])];
     let gone = || node(3, "c", NodeState::Removed);
     let plan = |nodes: &[Arc<NodeEntity>]| written(&plan_replacements(nodes, &arcs(&shards)));
@@ -120,7 +120,7 @@ fn nothing_is_planned_without_somebody_to_take_the_place() {
 }
 
 #[test]
-fn a_newcomer_that_is_lost_on_its_way_is_replaced_and_nothing_else_meanwhile() {
+fn replacement_during_change_covers_only_lost_learner() {
     let mut changing = shard(1, &[1, 2, 3]);
     replace(&mut changing, ReplicaId(1012), NodeId(4), ReplicaId(2000));
     let names = |third, fourth| {
@@ -179,7 +179,7 @@ fn joint(promote: &[u64], remove: &[u64]) -> Option<Step> {
 }
 
 #[test]
-fn the_epoch_is_noted_before_anything_changes_and_a_lower_one_is_not_followed() {
+fn step_records_epoch_first_and_ignores_lower_epoch() {
     let entity = changing(&[(2000, 4)], &[1012]);
     let at = |epoch| ShardView { epoch, ..view(&[], 0) };
     assert_eq!(next_step(&shard(1, &[1, 2, 3]), &at(0), false), None, "nothing is to change");
@@ -195,7 +195,7 @@ fn the_epoch_is_noted_before_anything_changes_and_a_lower_one_is_not_followed() 
 }
 
 #[test]
-fn a_learner_is_promoted_once_it_is_there_and_has_caught_up() {
+fn step_promotes_learner_after_catch_up() {
     let entity = changing(&[(2000, 4)], &[1012]);
     let step = |view: &ShardView| next_step(&entity, view, false);
     assert_eq!(step(&view(&[], 0)), Some(Step::AddLearner(ReplicaId(2000), NodeId(4))));
@@ -216,7 +216,7 @@ fn a_learner_is_promoted_once_it_is_there_and_has_caught_up() {
 }
 
 #[test]
-fn a_learner_without_state_gets_no_vote_however_short_the_log_is() {
+fn step_never_promotes_learner_without_state() {
     let entity = changing(&[(2000, 4)], &[1012]);
     let step = |first_index, last_index, matched| {
         let mut view = ShardView { first_index, last_index, ..view(&[2000], matched) };
@@ -232,7 +232,7 @@ fn a_learner_without_state_gets_no_vote_however_short_the_log_is() {
 }
 
 #[test]
-fn a_shard_grows_and_shrinks_without_an_exchange() {
+fn step_adds_or_removes_voters_without_replacement() {
     let entity = changing(&[(2000, 4), (2001, 5)], &[]);
     let step = |view: &ShardView| next_step(&entity, view, false);
     let second = Some(Step::AddLearner(ReplicaId(2001), NodeId(5)));
@@ -253,7 +253,7 @@ fn a_shard_grows_and_shrinks_without_an_exchange() {
 }
 
 #[test]
-fn nobody_leaves_while_most_of_those_who_stay_are_silent() {
+fn step_removes_no_voter_without_quorum_of_remaining_voters() {
     let entity = changing(&[], &[1012]);
     let mut view = view(&[], 0);
     view.progress[0].is_active = false;
@@ -265,7 +265,7 @@ fn nobody_leaves_while_most_of_those_who_stay_are_silent() {
 }
 
 #[test]
-fn a_leader_that_leaves_hands_over_first() {
+fn step_transfers_leadership_before_removing_leader() {
     let entity = changing(&[(2000, 4)], &[1010]);
     let mut view = view(&[2000], 5000);
     view.progress[0].matched = 4999;
@@ -277,7 +277,7 @@ fn a_leader_that_leaves_hands_over_first() {
 }
 
 #[test]
-fn where_no_voter_stays_the_leader_hands_over_in_the_joint_configuration() {
+fn step_transfers_leadership_in_joint_configuration_if_no_voter_stays() {
     let entity = changing(&[(2000, 4), (2001, 5), (2002, 6)], &[1010, 1011, 1012]);
     let mut view = view(&[2000, 2001, 2002], 5000);
     let all = joint(&[2000, 2001, 2002], &[1010, 1011, 1012]);
@@ -290,7 +290,7 @@ fn where_no_voter_stays_the_leader_hands_over_in_the_joint_configuration() {
 }
 
 #[test]
-fn a_change_is_done_once_no_crash_can_take_it_back() {
+fn step_finishes_only_when_configuration_is_durable() {
     let entity = changing(&[(2000, 4)], &[1012]);
     let mut view = view(&[], 5000);
     view.voters = ids(&[1010, 1011, 2000]);
@@ -301,7 +301,7 @@ fn a_change_is_done_once_no_crash_can_take_it_back() {
 }
 
 #[test]
-fn one_that_was_given_up_goes_whether_it_votes_or_not() {
+fn step_removes_abandoned_replica_as_learner_or_voter() {
     let mut entity = changing(&[(2000, 4)], &[1012]);
     replace(&mut entity, ReplicaId(2000), NodeId(5), ReplicaId(2001));
     let at = |view: ShardView| ShardView { epoch: 3, ..view };
@@ -311,7 +311,7 @@ fn one_that_was_given_up_goes_whether_it_votes_or_not() {
     let mut voting = at(view(&[2001], 5000));
     voting.voters = ids(&[1010, 1011, 2000]);
     assert_eq!(next_step(&entity, &voting, false), joint(&[2001], &[2000]));
-    // Nobody in its place: the shard has one voter less.
+    // Without a replacement, the shard ends up with one voter fewer.
     let mut entity = changing(&[(2000, 4)], &[1012]);
     change(&mut entity, &[], |one| one.replica_id == ReplicaId(2000));
     assert_eq!(next_step(&entity, &at(view(&[], 0)), false), joint(&[], &[1012]));

@@ -1,7 +1,7 @@
-//! Replicas move for the sake of evenness: over zones, then by bytes, then by writes.
+//! Replica rebalancing: across zones, then by stored bytes, then by write load.
 //!
-//! Owns when a difference is worth a move. Each move makes the loads, or the zones, strictly more even, and none makes
-//! worse what an earlier stage has evened out: so no placement comes back, and the moves end.
+//! Each move strictly improves the zone spread or the load balance, and never undoes an earlier stage. No placement can
+//! therefore recur, and rebalancing terminates. Differences within a tolerance cause no move.
 
 use std::collections::BinaryHeap;
 
@@ -14,13 +14,13 @@ use super::health::NodeHealth;
 use super::layout::{Measure, ShardLayout, VoterLayout};
 use super::receivers::{Opening, Receivers, Shortage, Urgency};
 
-/// Bytes are left alone while the heavier node has less than one part in so many more, or less than a usual shard.
+/// Byte imbalance is tolerated up to the heavier node's load divided by this, or up to its average shard size.
 const BYTES_TOLERANCE_PART: u64 = 20;
-/// Writes are left alone while the heavier node has less than one part in so many more,
+/// Write imbalance is tolerated up to the heavier node's load divided by this.
 pub(super) const WRITES_TOLERANCE_PART: u64 = 5;
-/// or fewer than so many more a second.
+/// Write imbalance that is always tolerated, in writes per second.
 pub(super) const WRITES_TOLERANCE: u64 = 200;
-/// How many of the lightest nodes of each zone are tried for a move. All, in clusters of a usual size.
+/// Number of least loaded nodes per zone that are tried as the target of a move. Covers all nodes in typical clusters.
 const RECEIVERS_TRIED: usize = 8;
 
 impl Measure {
@@ -41,7 +41,8 @@ impl Measure {
 }
 
 impl Draft<'_> {
-    /// True if the shard may change for the sake of evenness: it has rested, and all its voters are alive.
+    /// True if the shard may be rebalanced: it is not changing or pinned, its cooldown has passed, and all voters are
+    /// alive.
     fn may_rebalance(&self, shard: usize) -> bool {
         let shard = &self.layout.shards[shard];
         !shard.is_changing
@@ -50,7 +51,7 @@ impl Draft<'_> {
             && shard.voters.iter().all(|voter| voter.is_alive)
     }
 
-    /// Other voters of the shard in the zone of `node`, once it has left `source`.
+    /// Number of the shard's other voters in the zone of `node`, not counting `source`.
     fn zone_peers(&self, shard: usize, node: usize, source: usize) -> usize {
         self.layout.zone_peers(shard, self.layout.nodes[node].zone, &[source])
     }
@@ -75,7 +76,7 @@ impl Draft<'_> {
                 Ok(target) if self.may_rebalance(shard) => {
                     self.change(shard, &[target], &[source], PlanReason::Zone);
                 }
-                // Its move will come, and will change what the nodes have.
+                // The move will happen later and change node loads, so later stages must wait.
                 Ok(_) | Err(Shortage::Busy) => self.is_waiting = true,
             }
         }
@@ -90,7 +91,7 @@ impl Draft<'_> {
         let steady = nodes.filter(|(_, node)| node.health == NodeHealth::Steady);
         let mut sources: BinaryHeap<(u64, usize)> =
             steady.map(|(place, _)| (self.layout.load(place, measure), place)).collect();
-        // Receivers only get heavier, so a node that finds nothing to give is done.
+        // Targets only gain load, so a source without a possible move need not be tried again.
         while let Some((_, source)) = sources.pop() {
             let Some((shard, target)) = self.find_move(measure, source) else { continue };
             let before = self.layout.load(source, measure);
@@ -98,15 +99,15 @@ impl Draft<'_> {
                 continue;
             }
             let after = self.layout.load(target, measure);
-            assert!(after < before, "the sum of squares falls with each move, so the moves end");
+            assert!(after < before, "each move must lower the sum of squared loads, so that balancing terminates");
             sources.push((self.layout.load(source, measure), source));
         }
     }
 
-    /// The replica of `source` that evens out most with the lightest node that can take one.
+    /// Finds the replica on `source` whose move to the least loaded possible target improves the balance most.
     fn find_move(&self, measure: Measure, source: usize) -> Option<(usize, usize)> {
         let load = self.layout.load(source, measure);
-        // Shards of very different sizes would else be moved around to fill the smallest gaps.
+        // Otherwise shards of very different sizes would be moved around to close tiny gaps.
         let usual_shard = match measure {
             Measure::Bytes => load / (self.layout.nodes[source].shards.len() as u64).max(1),
             Measure::Writes => 0,
@@ -117,7 +118,8 @@ impl Draft<'_> {
             if gap <= tolerance {
                 return None;
             }
-            // More would leave over half of the difference, the other way round: a copy for little, which may go back soon.
+            // A larger shard would reverse more than half of the gap: a copy with little gain that might soon move
+            // back.
             let most = gap - gap / 4;
             let shards = self.layout.nodes[source].shards.iter().copied();
             let movable = shards.filter(|shard| {
@@ -128,7 +130,7 @@ impl Draft<'_> {
             let movable = movable.filter(|shard| {
                 others.is_none_or(|others| self.keeps_bytes_even(*shard, source, target, others))
             });
-            // Half of the gap evens out most.
+            // A shard of half the gap balances the two nodes best.
             let rank =
                 |shard: &usize| ((self.layout.weight(*shard, measure) * 2).abs_diff(gap), *shard);
             if let Some(shard) = movable.min_by_key(rank) {
@@ -139,14 +141,14 @@ impl Draft<'_> {
     }
 
     fn may_move(&self, shard: usize, source: usize, target: usize) -> bool {
-        // `_system` follows the numbers of the nodes, not their load.
+        // `_system` is placed by node ID, not by load.
         self.layout.shards[shard].id != ShardId::SYSTEM
             && self.layout.fits(target, shard)
             && self.zone_peers(shard, target, source) <= self.zone_peers(shard, source, source)
             && self.may_rebalance(shard)
     }
 
-    /// The fewest and the most bytes that any other node has, one that is away for a moment included.
+    /// The minimum and maximum bytes of all other active nodes, including temporarily unresponsive ones.
     fn other_bytes(&self, source: usize, target: usize) -> (u64, u64) {
         let nodes = self.layout.nodes.iter().enumerate();
         let others = nodes.filter(|(place, node)| {
@@ -156,7 +158,7 @@ impl Draft<'_> {
         loads.fold((u64::MAX, 0), |(least, most), load| (least.min(load), most.max(load)))
     }
 
-    /// True if the bytes of both nodes stay so close to all others that no move for their sake follows.
+    /// True if the move keeps both nodes within the byte tolerance, so that it triggers no rebalancing by bytes.
     fn keeps_bytes_even(
         &self,
         shard: usize,

@@ -1,7 +1,6 @@
-//! Which nodes may end without stopping a shard.
+//! Safe shutdown: decides which stopping nodes may exit without costing a shard its quorum.
 //!
-//! Owns who was let go and who waits. Must never let the last node go that a majority needs, unless the whole cluster is
-//! being stopped.
+//! A node that a quorum needs must wait, unless the whole cluster is being stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,10 +11,10 @@ use ledger_types::NodeId;
 
 use super::{QUIET_AFTER, ReportTable};
 
-/// A node that has waited for so long is drained: nobody is coming back to let it go. A rolling restart is over sooner.
+/// A node that has waited this long to exit is drained, assuming that no peer will return. A rolling restart is faster.
 const DRAINED_AFTER: Duration = Duration::from_secs(60);
 
-/// The nodes that were asked to end. Like the reports, this begins anew with each leader of the directory.
+/// The nodes that requested to exit. Like the reports, this state is reset when `_system` elects a new leader.
 #[derive(Clone, Debug, Default)]
 pub struct Departures {
     allowed: BTreeSet<NodeId>,
@@ -23,14 +22,13 @@ pub struct Departures {
 }
 
 impl Departures {
-    /// A node reports that it is not about to end.
+    /// Records that a node is no longer stopping.
     pub fn stays(&mut self, node: NodeId) {
         self.allowed.remove(&node);
         self.waiting.remove(&node);
     }
 
-    /// True if the node may end now: each of its shards keeps a majority of voters that are there, or every node that
-    /// is there asks.
+    /// True if the node may exit now: each of its shards keeps a quorum of live voters, or every live node is stopping.
     pub fn may_leave(
         &mut self,
         node: NodeId,
@@ -43,7 +41,7 @@ impl Departures {
             |id: NodeId| reports.silence(now, id) > QUIET_AFTER || self.allowed.contains(&id);
         let is_up = |id: NodeId| !is_gone(id) && reports.report(id).is_some();
         let members = nodes.iter().filter(|one| one.state != NodeState::Removed);
-        // A new leader of the directory has not heard of every node yet, so no report does not mean that a node is gone.
+        // A new leader of `_system` has no reports yet, so a missing report does not mean that a node is down.
         let is_cluster_stopping =
             members.map(|one| one.id).all(|id| is_gone(id) || self.waiting.contains_key(&id));
         let stays = |id: &&NodeId| **id != node && is_up(**id);
@@ -58,7 +56,7 @@ impl Departures {
         is_allowed
     }
 
-    /// Nodes that have waited for so long that their replicas have to go elsewhere.
+    /// Nodes that have waited so long to exit that their replicas must be moved elsewhere.
     pub fn to_drain(&self, now: Duration) -> BTreeSet<NodeId> {
         let waiting = self.waiting.iter().filter(|(node, _)| !self.allowed.contains(node));
         let waiting = waiting.filter(|(_, since)| now.saturating_sub(**since) >= DRAINED_AFTER);

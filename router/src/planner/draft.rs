@@ -1,20 +1,20 @@
-//! A plan while it is made.
+//! A plan under construction, shared by all planner stages.
 //!
-//! Owns what all stages share: the layout that each change is made on at once, so that the next one sees it done. Must
-//! never change a shard twice in one plan.
+//! Each change is applied to the layout immediately, so later decisions see its effect. A plan changes a shard at most
+//! once.
 
 use super::layout::{Layout, Measure};
 use super::receivers::{Opening, Receivers, Shortage, Urgency};
 use super::{OBSTACLES_MAX, PlanReason, PlanRefusal, ReplicaChange};
 
-/// Changes so far, and the cluster after them.
+/// The changes planned so far, and the resulting layout.
 #[derive(Debug)]
 pub(super) struct Draft<'a> {
     pub(super) layout: &'a mut Layout,
     pub(super) receivers: Receivers,
     pub(super) changes: Vec<ReplicaChange>,
     pub(super) obstacles: Vec<PlanRefusal>,
-    /// Something should be done and waits: for a node to have received other replicas, or for a shard to rest.
+    /// True if a needed change waits for a busy target node or for a shard's cooldown.
     pub(super) is_waiting: bool,
 }
 
@@ -29,12 +29,12 @@ impl Draft<'_> {
         }
     }
 
-    /// True if nothing is planned yet, nor waits for a node.
+    /// True if no change is planned or waiting.
     pub(super) fn is_idle(&self) -> bool {
         self.changes.is_empty() && !self.is_waiting
     }
 
-    /// Makes a change, or notes what is in its way. True if it was made.
+    /// Adds a change to the plan, or records what blocks it. Returns true if it was added.
     pub(super) fn change(
         &mut self,
         shard: usize,
@@ -53,7 +53,7 @@ impl Draft<'_> {
         true
     }
 
-    /// Up to `count` nodes for new replicas, beside the voters that are not `leaving`.
+    /// Picks up to `count` nodes for new replicas, taking into account the voters that are not `leaving`.
     pub(super) fn find_places(
         &mut self,
         shard: usize,
@@ -79,7 +79,7 @@ impl Draft<'_> {
         chosen
     }
 
-    /// Gives the places of `leaving` to other nodes, as many as there are places for.
+    /// Replaces the replicas on `leaving`, as far as target nodes are available.
     pub(super) fn replace(&mut self, shard: usize, leaving: &[usize], reason: PlanReason) {
         let urgency =
             if reason == PlanReason::Drain { Urgency::Patient } else { Urgency::Immediate };
@@ -89,7 +89,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Remembers what is in the way of something that should be done.
+    /// Records why a needed change is blocked.
     pub(super) fn note(&mut self, refusal: PlanRefusal) {
         if self.obstacles.len() < OBSTACLES_MAX && !self.obstacles.contains(&refusal) {
             self.obstacles.push(refusal);

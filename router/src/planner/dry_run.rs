@@ -1,7 +1,7 @@
-//! What an operator's wish comes to, before it is granted.
+//! Dry runs: validate an operator's request and predict its effect.
 //!
-//! Owns the requests that are checked and the run of the planner to its end on a copy. Must never estimate by other rules
-//! than those that decide later: a dry run that says something else is worth nothing.
+//! A dry run executes the real planner to completion on a copy of the layout. It has no estimation rules of its own, so
+//! its result matches what happens later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,50 +15,50 @@ use super::{
     ClusterView, PlanReason, PlanRefusal, REPLICATION_FACTOR_MAX, ReplicaChange, plan_changes,
 };
 
-/// What one node sends of snapshots in a second.
+/// Assumed snapshot send rate of one node.
 const SENDER_BYTES_PER_SECOND: u64 = 16 << 20;
-/// Shards that all plans of a dry run may look at together, which bounds its time to some seconds. With 1,000 shards it
-/// can make 2,000 plans.
+/// Budget of shard visits for all plans of a dry run, which bounds its duration to a few seconds. With 1,000 shards it
+/// allows 2,000 plans.
 const SHARDS_VISITED_MAX: usize = 2_000_000;
 
-/// Something that an operator asks for and the planner then brings about.
+/// An operator's request that the planner carries out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PlanRequest {
-    /// Nothing new: what is planned anyway.
+    /// No request: predict what the planner would do anyway.
     None,
-    /// Take all replicas from these nodes. They are checked together.
+    /// Move all replicas off these nodes, which are validated together.
     Drain(BTreeSet<NodeId>),
-    /// Take these nodes out for good. That confirms the loss of those that are silent, however many they are.
+    /// Remove these nodes permanently. Any number of unresponsive ones among them count as confirmed lost.
     Decommission(BTreeSet<NodeId>),
-    /// Give each data shard another number of replicas.
+    /// Change the number of replicas per data shard.
     ReplicationFactor(usize),
 }
 
 /// Everything that the planner would do, in order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DryRun {
-    /// The changes, each on the state after those before it.
+    /// The changes, each based on the result of the previous ones.
     pub changes: Vec<ReplicaChange>,
-    /// Bytes that are copied.
+    /// Total bytes to copy.
     pub bytes: u64,
-    /// How long copying takes at least, as every node sends at a limited rate.
+    /// Lower bound for the copy time, given each node's limited send rate.
     pub duration: Duration,
-    /// What stays undone, and why.
+    /// Why the remaining changes are blocked.
     pub obstacles: Vec<PlanRefusal>,
-    /// False if so much is to be done that only its beginning was planned.
+    /// False if the run exceeded its budget, so that only the first changes were planned.
     pub is_complete: bool,
 }
 
-/// Checks a request and runs the planner to its end on a copy of the cluster. This can take seconds in a large cluster, so
-/// it does not belong on a thread that others wait for. A refused request changes nothing and names
-/// what is in the way; a granted one is what the commands that follow will do, if nothing else happens.
+/// Validates a request and runs the planner to completion on a copy of the cluster. This can take seconds in a large
+/// cluster, so call it on a blocking thread. An error names what blocks the request. On success, the result is what the
+/// planner will do unless the cluster changes.
 pub fn dry_run(view: &ClusterView<'_>, request: &PlanRequest) -> Result<DryRun, PlanRefusal> {
     let mut settings = view.settings.clone();
     if let PlanRequest::Decommission(nodes) = request {
         settings.confirmed_lost.extend(nodes);
     }
     let mut layout = Layout::new(&ClusterView { settings: &settings, ..*view });
-    // Changes under way end first. What cannot end is no obstacle that the request has made.
+    // Complete the changes in progress first. One that cannot complete is not caused by this request.
     layout.settle();
     let drained = match request {
         PlanRequest::None => BTreeSet::new(),
@@ -79,7 +79,7 @@ pub fn dry_run(view: &ClusterView<'_>, request: &PlanRequest) -> Result<DryRun, 
     }
 }
 
-/// What keeps a replica on a node that should be empty, if one is left.
+/// Why a drained node still has a replica; `None` if all of them are empty.
 fn find_remnant(
     layout: &Layout,
     drained: &BTreeSet<NodeId>,
@@ -111,7 +111,7 @@ fn check_factor(layout: &Layout, factor: usize) -> Result<(), PlanRefusal> {
     }
     let Threshold::Fixed(threshold) = layout.threshold else { return Ok(()) };
     let threshold = usize::from(threshold);
-    // With more voters the same number of signatures vouches for less, with fewer there are not enough.
+    // With more voters, a fixed threshold gives a weaker guarantee. With too few, it cannot be reached.
     let changed = layout.shards.iter().find(|shard| {
         shard.id != ShardId::SYSTEM && (shard.voters.len() < factor || factor < threshold)
     });
@@ -119,7 +119,7 @@ fn check_factor(layout: &Layout, factor: usize) -> Result<(), PlanRefusal> {
     changed.map_or(Ok(()), |shard| Err(refusal(shard.id)))
 }
 
-/// Marks the nodes as draining, if enough others are left.
+/// Marks the nodes as draining. Errors if too few nodes would remain.
 fn drain(layout: &mut Layout, drained: &BTreeSet<NodeId>) -> Result<(), PlanRefusal> {
     for &node in drained {
         let place = layout.index_of(node).ok_or(PlanRefusal::UnknownNode { node })?;
@@ -132,7 +132,7 @@ fn drain(layout: &mut Layout, drained: &BTreeSet<NodeId>) -> Result<(), PlanRefu
     if left == 0 {
         return Err(PlanRefusal::LastNode);
     }
-    // A cluster that never had as many nodes as the factor asks for loses nothing that it had.
+    // A cluster that never reached its replication factor only has to keep its current replica counts.
     let needed = layout.shards.iter().map(|shard| shard.voters.len().min(factor)).max();
     if left < needed.unwrap_or(0) {
         return Err(PlanRefusal::TooFewNodes { left, factor });
@@ -144,8 +144,8 @@ fn drain(layout: &mut Layout, drained: &BTreeSet<NodeId>) -> Result<(), PlanRefu
     layout.shards.iter().find(is_cut).map_or(Ok(()), |shard| Err(refusal(shard.id)))
 }
 
-/// Runs the planner until it plans nothing more. That comes, because each move for evenness lowers a sum of squares, and
-/// every other change brings a shard nearer to the voters that it should have.
+/// Runs the planner until it plans nothing. This terminates, because each rebalancing move lowers a sum of squares, and
+/// every other change brings a shard closer to its target voters.
 fn run_to_end(layout: &mut Layout, with_evenness: bool) -> DryRun {
     let mut run = DryRun::default();
     for _ in 0..=SHARDS_VISITED_MAX / layout.shards.len().max(1) {
@@ -169,7 +169,7 @@ fn run_to_end(layout: &mut Layout, with_evenness: bool) -> DryRun {
     run
 }
 
-/// The time of the node that has most to send. A shard's leader sends.
+/// The copy time of the node with the most bytes to send. Each shard's leader sends its snapshots.
 fn copy_time(layout: &Layout, changes: &[ReplicaChange]) -> Duration {
     let mut sent: BTreeMap<Option<usize>, u64> = BTreeMap::new();
     for change in changes {

@@ -1,7 +1,7 @@
-//! Which silent nodes lose their replicas.
+//! Failure detection: decides which unresponsive nodes count as lost, so that their replicas are replaced.
 //!
-//! Owns the limits that keep a broken network from moving half of the cluster. Must never count a node without replicas
-//! against them.
+//! If many nodes or a whole zone are unresponsive, a network partition is the likelier cause, and nothing is replaced
+//! automatically. Nodes without replicas do not count towards these limits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,23 +11,23 @@ use ledger_types::NodeId;
 
 use super::{ClusterView, PlanRefusal, QUIET_AFTER};
 
-/// One node in so many may be given up at a time. A single one always may.
+/// At most one in this many nodes is declared lost automatically at a time, but always at least one.
 const NODES_PER_LOSS: usize = 5;
 
-/// How much is expected of a node.
+/// A node's health, from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum NodeHealth {
-    /// It was removed, or was silent for so long that its replicas are given to others.
+    /// Removed, or unresponsive for so long that its replicas are replaced.
     Lost,
-    /// It was not heard lately. Its replicas are waited for.
+    /// No recent report. Its replicas are not replaced yet.
     Quiet,
-    /// It reports, but not for long enough to be given anything.
+    /// Reporting, but not yet for long enough to receive replicas or leaders.
     Unsteady,
-    /// It may be given replicas and leaders.
+    /// Reporting steadily, so it may receive replicas and leaders.
     Steady,
 }
 
-/// The nodes whose replicas are replaced, and why other silent nodes are not among them.
+/// The lost nodes, and why other unresponsive nodes are not among them.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     pub(super) nodes: BTreeSet<NodeId>,
@@ -43,8 +43,8 @@ pub(super) fn find_losses(view: &ClusterView<'_>) -> Losses {
         |node: &NodeEntity, duration: Duration| view.reports.silence(view.now, node.id) >= duration;
     let has_replica =
         |node: &NodeEntity| view.shards.iter().any(|shard| shard.replica_on(node.id).is_some());
-    // Nodes that one failure cut off sent their last reports at different times. They are counted together, or the first
-    // of them would be given up alone.
+    // Nodes that one failure cut off sent their last reports at different times. Count them together, or the first one
+    // would be declared lost on its own.
     let counted_after = lost_after.saturating_sub(QUIET_AFTER);
     let silent = members.iter().filter(|node| is_silent(node, counted_after) && has_replica(node));
     let (confirmed, suspects): (Vec<&NodeEntity>, Vec<&NodeEntity>) =
@@ -55,7 +55,7 @@ pub(super) fn find_losses(view: &ClusterView<'_>) -> Losses {
     Losses { nodes: removed.into_iter().chain(lost).map(|node| node.id).collect(), refusal }
 }
 
-/// Why the suspects are not given up, if the network is the likelier cause of their silence.
+/// Returns why the suspects must not be declared lost, if a network partition is the likelier cause.
 fn check_losses(
     members: &[&NodeEntity],
     suspects: &[&NodeEntity],

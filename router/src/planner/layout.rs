@@ -1,7 +1,7 @@
-//! The cluster as the planner counts it: every change under way is done.
+//! The planner's model of the cluster, in which every change in progress counts as completed.
 //!
-//! Owns what a change does to the numbers of nodes and shards. Must never decide what to change. Nodes, shards and zones
-//! are named by their places in its lists.
+//! The layout tracks the effect of changes on nodes and shards; the planner stages decide what to change. Nodes, shards
+//! and zones are identified by their indexes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,29 +17,29 @@ use super::{
 };
 use crate::placement::Voter;
 
-/// For how long a node must have reported before it is given replicas or leaders.
+/// How long a node must have reported steadily before it receives replicas or leaders.
 const STEADY_AFTER: Duration = Duration::from_secs(60);
-/// For how long five nodes must have reported before `_system` gets five voters.
+/// How long five nodes must have reported steadily before `_system` grows to five voters.
 const SYSTEM_GROWS_AFTER: Duration = Duration::from_secs(600);
-/// For how long a shard must have rested before it is changed for the sake of evenness.
+/// Cooldown after a shard's last change before it may be rebalanced.
 const REST_TIME: Duration = Duration::from_secs(600);
-/// Most replicas that are on their way to one node: each brings the whole state of its shard.
+/// Maximum number of incoming replicas per node. Each one copies the whole state of its shard.
 pub(super) const INCOMING_PER_NODE_MAX: usize = 2;
-/// What a replica costs beside its rows: its part of the log. So shards without data are spread by number.
+/// Fixed cost of a replica, for its share of the Raft log. It also makes empty shards spread by count.
 pub(super) const LOG_BYTES: u64 = 64 << 20;
-/// A disk keeps this part of its space free when a replica comes.
+/// After a replica is added, the disk size divided by this must remain free.
 const DISK_RESERVE_PART: u64 = 10;
-/// A large disk keeps no more than this free.
+/// Upper bound for the space that must remain free.
 const DISK_RESERVE_BYTES_MAX: u64 = 8 << 30;
-/// The zone of nodes without one. Each of them fails by itself.
+/// The zone index of nodes without a zone. Each of them is its own failure domain.
 pub(super) const NO_ZONE: usize = 0;
 
-/// What is evened out over nodes.
+/// The load metric that is balanced across nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Measure {
     /// Bytes of replicas.
     Bytes,
-    /// Writes a second that a node's replicas apply.
+    /// Writes per second that a node's replicas apply.
     Writes,
 }
 
@@ -49,21 +49,21 @@ pub(super) struct NodeLayout {
     pub(super) zone: usize,
     pub(super) state: NodeState,
     pub(super) health: NodeHealth,
-    /// It may be given replicas and leaders.
+    /// True if the node may receive replicas and leaders.
     pub(super) is_eligible: bool,
-    /// It may be given replicas once it has reported for long enough.
+    /// True if the node is eligible, or will be once it has reported for long enough.
     is_suitable: bool,
-    /// It is to lose its leaders.
+    /// True if leadership must be transferred away from the node.
     pub(super) is_leaving: bool,
-    /// It has been there for long enough to count for `_system`.
+    /// True if the node has been steady for long enough to count towards the size of `_system`.
     is_established: bool,
-    /// Replicas on their way here.
+    /// Number of replicas that are being added to the node.
     pub(super) incoming: usize,
     free_bytes: u64,
     reserve_bytes: u64,
     bytes: u64,
     writes: u64,
-    /// Shards with a voter here.
+    /// Indexes of the shards with a voter on the node.
     pub(super) shards: Vec<usize>,
 }
 
@@ -72,11 +72,11 @@ pub(super) struct NodeLayout {
 pub(super) struct VoterLayout {
     pub(super) node: usize,
     pub(super) replica_id: ReplicaId,
-    /// It has no vote yet.
+    /// True while the replica is still a learner.
     pub(super) is_incoming: bool,
-    /// It follows its shard.
+    /// True if its node is reporting and the replica is not stuck.
     pub(super) is_alive: bool,
-    /// Nobody waits for it any more.
+    /// True if the replica must be replaced.
     pub(super) is_lost: bool,
 }
 
@@ -84,28 +84,28 @@ pub(super) struct VoterLayout {
 pub(super) struct ShardLayout {
     pub(super) id: ShardId,
     epoch: u64,
-    /// The voters after the change under way.
+    /// The voters after the change in progress.
     pub(super) voters: Vec<VoterLayout>,
-    /// Nodes with a replica that leaves.
+    /// Nodes whose replica is being removed.
     leaving: Vec<usize>,
     pub(super) is_changing: bool,
-    /// The voters before the change under way, if there is one.
+    /// The voter counts before the change in progress, if there is one.
     old_votes: Votes,
     pub(super) is_rested: bool,
-    /// The shard on whose nodes its replicas belong: vaults are on their way to other nodes by this one.
+    /// For a transit shard, the shard that it must be co-located with.
     pub(super) neighbor: Option<ShardId>,
-    /// It does not go there yet.
+    /// True if the transit shard must not move yet.
     pub(super) is_held: bool,
-    /// It has such a neighbor, or is one. So it does not change for the sake of evenness.
+    /// True for a transit shard and for its neighbor, which are both exempt from rebalancing.
     pub(super) is_pinned: bool,
     pub(super) leader: Option<usize>,
-    /// It has had its leader for so long that others may be tried.
+    /// True if the leader's cooldown has passed, so that leadership may be rebalanced by writes.
     pub(super) is_leader_rested: bool,
     bytes: u64,
     pub(super) writes: u64,
 }
 
-/// How many voters of a set are there.
+/// Live and total voters of a voter set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Votes {
     alive: usize,
@@ -125,29 +125,29 @@ impl Votes {
     }
 }
 
-/// The cluster.
+/// The model of the whole cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
     pub(super) nodes: Vec<NodeLayout>,
     pub(super) shards: Vec<ShardLayout>,
     pub(super) zones: usize,
-    /// Nodes that are to stay, whether or not they are there now.
+    /// Number of active nodes, whether or not they are responsive.
     pub(super) active: usize,
-    /// Nodes that count for `_system`.
+    /// Number of nodes that count towards the size of `_system`.
     established: usize,
     pub(super) factor: usize,
     pub(super) threshold: Threshold,
-    /// What is wrong with the view.
+    /// Blockers that were found while building the layout.
     pub(super) obstacles: Vec<PlanRefusal>,
     next_replica_id: u64,
 }
 
 impl Layout {
     pub(super) fn new(view: &ClusterView<'_>) -> Layout {
-        assert!(view.nodes.is_sorted_by_key(|node| node.id), "as the directory lists them");
-        assert!(view.shards.is_sorted_by_key(|shard| shard.id), "as the directory lists them");
+        assert!(view.nodes.is_sorted_by_key(|node| node.id), "nodes must be sorted by ID");
+        assert!(view.shards.is_sorted_by_key(|shard| shard.id), "shards must be sorted by ID");
         let factor = view.settings.replication_factor;
-        assert!((1..=REPLICATION_FACTOR_MAX).contains(&factor), "settings are checked");
+        assert!((1..=REPLICATION_FACTOR_MAX).contains(&factor), "the replication factor must be validated");
         let losses = find_losses(view);
         let mut zones: BTreeMap<&str, usize> = BTreeMap::from([("", NO_ZONE)]);
         let mut nodes = Vec::with_capacity(view.nodes.len());
@@ -272,18 +272,18 @@ impl Layout {
         }
     }
 
-    /// How many voters a shard had before the change under way.
+    /// Number of voters of the shard before the change in progress.
     pub(super) fn voters_before(&self, shard: usize) -> usize {
         self.shards[shard].old_votes.all
     }
 
-    /// True if the node has a replica of the shard, one that leaves included.
+    /// True if the node has a replica of the shard, including one that is being removed.
     pub(super) fn has_replica(&self, node: usize, shard: usize) -> bool {
         let shard = &self.shards[shard];
         shard.leaving.contains(&node) || shard.voters.iter().any(|voter| voter.node == node)
     }
 
-    /// True if the node could take a replica of the shard, were no other on its way there.
+    /// True if the node could take a replica of the shard, ignoring the limit on incoming replicas.
     pub(super) fn fits(&self, node: usize, shard: usize) -> bool {
         let has_room = self.has_room(node, self.shards[shard].bytes);
         self.nodes[node].is_eligible && !self.has_replica(node, shard) && has_room
@@ -294,7 +294,7 @@ impl Layout {
         self.nodes[node].free_bytes >= needed_bytes
     }
 
-    /// The refusal of a replica of the shard that no node can take.
+    /// The error for a shard whose new replica fits on no node.
     pub(super) fn no_place(&self, shard: usize) -> PlanRefusal {
         let eligible = (0..self.nodes.len()).filter(|node| self.nodes[*node].is_eligible);
         let (mut nodes, mut full, bytes) = (0, 0, self.shards[shard].bytes);
@@ -310,8 +310,8 @@ impl Layout {
         self.established = self.nodes.iter().filter(|node| node.is_established).count();
     }
 
-    /// The fewest and the most voters that the shard should have. Losses change neither: nobody gives a copy away because
-    /// another one was lost.
+    /// The minimum and maximum number of voters that the shard should have. Lost nodes change neither bound, so that
+    /// losing one replica never causes the removal of another.
     pub(super) fn wanted_voters(&self, shard: usize) -> (usize, usize) {
         let active = self.active;
         let voters = self.shards[shard].voters.len();
@@ -324,13 +324,12 @@ impl Layout {
         let least = odd_up_to(least.min(active));
         match self.threshold {
             Threshold::Majority => (least, most),
-            // With more voters the same number of signatures would vouch for less, with fewer there would not be enough.
+            // With more voters, a fixed threshold gives a weaker guarantee. With too few, it cannot be reached.
             Threshold::Fixed(count) => (least.min(voters), most.max(usize::from(count) | 1)),
         }
     }
 
-    /// The fewest voters that the shard may be left with when replicas leave draining nodes. Below that, others have to
-    /// take their place.
+    /// The minimum number of voters that a drain may leave. Below it, drained replicas must be replaced.
     pub(super) fn fewest_after_drain(&self, shard: usize) -> usize {
         let wanted = match self.shards[shard].id {
             ShardId::SYSTEM if self.active <= 1 => 1,
@@ -340,7 +339,7 @@ impl Layout {
         wanted.max(self.fewest_signers())
     }
 
-    /// With fewer voters no checkpoint could be signed.
+    /// The minimum number of voters that can sign a checkpoint.
     fn fewest_signers(&self) -> usize {
         match self.threshold {
             Threshold::Majority => 1,
@@ -348,7 +347,7 @@ impl Layout {
         }
     }
 
-    /// Other voters of the shard in the zone, `except` left out.
+    /// Number of the shard's voters in the zone, not counting those on the nodes in `except`.
     pub(super) fn zone_peers(&self, shard: usize, zone: usize, except: &[usize]) -> usize {
         let voters = self.shards[shard].voters.iter().map(|voter| voter.node);
         let others = voters.filter(|node| !except.contains(node));
@@ -358,7 +357,7 @@ impl Layout {
         }
     }
 
-    /// Why the change must not begin, if so: a change that a quiet node can stop half-way would keep the shard changing.
+    /// Why the change must not start, if it could stall halfway because of an unresponsive node.
     pub(super) fn find_refusal(
         &self,
         shard: usize,
@@ -370,8 +369,9 @@ impl Layout {
         let staying = shard.voters.iter().filter(|voter| !remove.contains(&voter.node));
         let staying = Votes::of(staying);
         let after = Votes { alive: staying.alive + add.len(), all: staying.all + add.len() };
-        // The next voters of `_system` sign who they are, and those that come cannot yet. If all others are there, as when a
-        // single node gets two more, most nodes of the cluster can confirm it instead.
+        // The new voters of `_system` must sign their own trust bundle, which incoming replicas cannot do yet. If all
+        // remaining voters are alive, as when a single node grows to three, a majority of the cluster's nodes can
+        // confirm it instead.
         let needs_signers = shard.id == ShardId::SYSTEM && !shard.is_changing;
         let confirming = match needs_signers && staying.alive < staying.all {
             true => Votes { all: after.all, ..staying },
@@ -396,7 +396,7 @@ impl Layout {
         (!is_signed).then_some(refusal)
     }
 
-    /// Makes a change of the shard's voters, which the caller has found to be allowed.
+    /// Applies a change of the shard's voters. The caller must have validated it.
     pub(super) fn change(
         &mut self,
         place: usize,
@@ -404,8 +404,8 @@ impl Layout {
         remove: &[usize],
         reason: PlanReason,
     ) -> ReplicaChange {
-        assert_eq!(self.find_refusal(place, add, remove), None, "the change can end");
-        assert!(add.iter().all(|node| self.fits(*node, place)), "new replicas have room");
+        assert_eq!(self.find_refusal(place, add, remove), None, "the change must be able to complete");
+        assert!(add.iter().all(|node| self.fits(*node, place)), "new replicas must fit on their nodes");
         if !self.shards[place].is_changing {
             self.shards[place].old_votes = Votes::of(&self.shards[place].voters);
         }
@@ -414,7 +414,7 @@ impl Layout {
             self.add_voter(place, *node);
         }
         let shard = &mut self.shards[place];
-        assert!(!shard.voters.is_empty(), "a shard keeps a voter");
+        assert!(!shard.voters.is_empty(), "a shard must keep at least one voter");
         let change = ReplicaChange {
             shard: shard.id,
             epoch: shard.epoch,
@@ -436,7 +436,7 @@ impl Layout {
             VoterLayout { node, replica_id, is_incoming: true, is_alive: true, is_lost: false };
         shard.voters.push(voter);
         let node = &mut self.nodes[node];
-        assert!(node.incoming < INCOMING_PER_NODE_MAX, "a node receives few replicas at a time");
+        assert!(node.incoming < INCOMING_PER_NODE_MAX, "too many incoming replicas on a node");
         node.incoming += 1;
         node.bytes += shard.bytes;
         node.writes += shard.writes;
@@ -447,8 +447,8 @@ impl Layout {
     fn remove_voter(&mut self, place: usize, node: usize) -> Voter {
         let shard = &mut self.shards[place];
         let position = shard.voters.iter().position(|voter| voter.node == node);
-        let voter = shard.voters.remove(position.expect("only voters are taken away"));
-        assert!(voter.is_incoming || !shard.is_changing, "one change at a time");
+        let voter = shard.voters.remove(position.expect("the removed replica must be a voter"));
+        assert!(voter.is_incoming || !shard.is_changing, "a shard allows one membership change at a time");
         shard.leaving.push(node);
         let node = &mut self.nodes[node];
         node.incoming -= usize::from(voter.is_incoming);
@@ -467,7 +467,7 @@ impl Layout {
         self.count_nodes();
     }
 
-    /// Lets time pass until all changes under way that can end have ended, and everybody has rested. For dry runs.
+    /// For dry runs: completes every change in progress that can complete, and ends all cooldowns.
     pub(super) fn settle(&mut self) {
         for node in &mut self.nodes {
             node.health = match node.health {
@@ -519,7 +519,7 @@ fn node_layout(
     } else {
         NodeHealth::Steady
     };
-    // One that does not know the cluster's newest rules would stop at the first entry that follows them.
+    // A node that does not support the cluster's feature level would stop at the first entry of that level.
     let is_able = report.is_some_and(|report| report.feature_level >= view.settings.feature_level);
     let is_stopping = report.is_some_and(|report| report.is_stopping);
     let is_leaving = node.state != NodeState::Active || is_stopping;
@@ -545,8 +545,8 @@ fn node_layout(
     }
 }
 
-/// The largest odd number up to `count`; zero has none. An even number of voters costs one more and survives no more
-/// losses.
+/// The largest odd number up to `count`, or 0 for 0. An even number of voters costs one more replica and tolerates no
+/// more failures.
 pub(super) fn odd_up_to(count: usize) -> usize {
     if count.is_multiple_of(2) { count.saturating_sub(1) } else { count }
 }

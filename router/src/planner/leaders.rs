@@ -1,7 +1,7 @@
-//! Which voter should lead each shard.
+//! Leader balancing: chooses the preferred leader of each shard.
 //!
-//! Owns when leaders move at all: never for a difference of two, and only to nodes that have reported steadily. Must never
-//! name a replica without a vote.
+//! Leaders first leave stopping and draining nodes, and are then balanced by count and by write load. Counts that
+//! differ by at most two cause no transfer. Targets are always voters on nodes that have reported steadily.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,10 +12,10 @@ use super::balance::{WRITES_TOLERANCE, WRITES_TOLERANCE_PART};
 use super::layout::{Layout, VoterLayout};
 use crate::placement::Voter;
 
-/// Nodes may differ by so many leaders.
+/// Tolerated difference between the leader counts of two nodes.
 const LEADERS_TOLERANCE: u64 = 2;
 
-/// Chooses the leaders. Shards without a known leader have no line.
+/// Chooses the preferred leaders. Shards without a known leader have no entry.
 pub(super) fn prefer_leaders(layout: &Layout) -> BTreeMap<ShardId, Voter> {
     let mut choice = LeaderChoice::new(layout);
     choice.empty_leaving_nodes();
@@ -23,7 +23,7 @@ pub(super) fn prefer_leaders(layout: &Layout) -> BTreeMap<ShardId, Voter> {
         choice.even_out_directly();
         choice.even_out_by_chains();
     }
-    // Where the numbers cannot be even, no leader moves for its writes: it would only come back.
+    // If the counts cannot be balanced, skip balancing by writes: the next plan would undo it.
     if choice.is_even(0, 0) {
         choice.balance_writes();
     }
@@ -38,11 +38,11 @@ pub(super) fn prefer_leaders(layout: &Layout) -> BTreeMap<ShardId, Voter> {
 
 struct LeaderChoice<'a> {
     layout: &'a Layout,
-    /// By shard; `None` where none is known or the leader is on its way out.
+    /// Leader node by shard index; `None` if the leader is unknown or is being removed.
     leaders: Vec<Option<usize>>,
-    /// Led shards by node.
+    /// Number of led shards by node index.
     counts: Vec<u64>,
-    /// Writes a second of these shards by node.
+    /// Writes per second of the led shards by node index.
     writes: Vec<u64>,
 }
 
@@ -75,11 +75,12 @@ impl LeaderChoice<'_> {
         self.writes[leader] += writes;
     }
 
-    /// The nodes to which the shard's leader may go. None while its members change: that moves the leader if it has to.
+    /// The possible transfer targets for the shard. None during a membership change, which transfers leadership itself
+    /// if needed.
     fn targets(&self, shard: usize) -> impl Iterator<Item = usize> + '_ {
         let (layout, leader) = (self.layout, self.leaders[shard]);
         let shard = &layout.shards[shard];
-        // A node that is there, but not for long, keeps its leaders and gets none.
+        // A node that is not steady yet keeps its leaders but receives no new ones.
         let may_leave =
             |leader: usize| layout.nodes[leader].is_eligible || layout.nodes[leader].is_leaving;
         let is_movable = !shard.is_changing && leader.is_some_and(may_leave);
@@ -88,12 +89,12 @@ impl LeaderChoice<'_> {
         voters.map(|voter| voter.node).filter(move |node| Some(*node) != leader)
     }
 
-    /// The lightest node to which the shard's leader may go.
+    /// The transfer target with the fewest leaders.
     fn lightest_target(&self, shard: usize) -> Option<usize> {
         self.targets(shard).min_by_key(|node| (self.counts[*node], *node))
     }
 
-    /// Moves leaders from nodes that stop or are drained.
+    /// Moves leaders off stopping and draining nodes.
     fn empty_leaving_nodes(&mut self) {
         for shard in 0..self.leaders.len() {
             let is_leaving =
@@ -104,8 +105,8 @@ impl LeaderChoice<'_> {
         }
     }
 
-    /// True if no two nodes differ by too many leaders, were one more given from `source` to `target`; the same node for
-    /// both changes nothing.
+    /// True if all leader counts would be within the tolerance after moving one leader from `source` to `target`. Pass
+    /// the same node twice to check the current counts.
     fn is_even(&self, source: usize, target: usize) -> bool {
         let nodes = self.layout.nodes.iter().enumerate().filter(|(_, node)| node.is_eligible);
         let counts = nodes.map(|(place, _)| {
@@ -116,7 +117,7 @@ impl LeaderChoice<'_> {
         most <= least.saturating_add(LEADERS_TOLERANCE)
     }
 
-    /// Moves leaders straight to lighter nodes, which costs less than a search for chains.
+    /// Moves leaders directly to nodes with fewer of them, which is cheaper than searching for chains.
     fn even_out_directly(&mut self) {
         let mut is_moving = true;
         while is_moving {
@@ -127,7 +128,7 @@ impl LeaderChoice<'_> {
                 else {
                     continue;
                 };
-                // Each move lowers the sum of squares, so this ends.
+                // Each move lowers the sum of squares, so the loop terminates.
                 if self.counts[target] + 2 <= self.counts[leader] {
                     self.set(shard, target);
                     is_moving = true;
@@ -136,7 +137,8 @@ impl LeaderChoice<'_> {
         }
     }
 
-    /// Moves leaders to lighter nodes through others, whose numbers stay the same. Each chain lowers the sum of squares.
+    /// Moves leaders along augmenting paths (chains), which leave the counts of intermediate nodes unchanged. Each
+    /// chain lowers the sum of squares.
     fn even_out_by_chains(&mut self) {
         while let Some(chain) = self.find_chain() {
             for (shard, target) in chain {
@@ -149,14 +151,14 @@ impl LeaderChoice<'_> {
         let is_open = |node: &usize| self.layout.nodes[*node].is_eligible;
         let mut sources: Vec<usize> = (0..self.counts.len()).filter(is_open).collect();
         sources.sort_unstable_by_key(|node| (Reverse(self.counts[*node]), *node));
-        // What a source reached in vain leads to nothing but itself, and nothing there is lighter by two than a source with
-        // as many leaders or fewer. So a search of the whole cluster passes each node once.
+        // The nodes that a failed search reached are closed under transfers, and none has two leaders fewer than any
+        // later source. They can be skipped, so a search of the whole cluster visits each node once.
         let mut exhausted = BTreeSet::new();
         sources.into_iter().find_map(|source| self.chain_from(source, &mut exhausted))
     }
 
-    /// The shards, each with its next leader, by which `source` gives one leader to the lightest node that it reaches, if
-    /// that has at least two fewer; the shortest chain if several nodes are as light.
+    /// Breadth-first search for the shortest chain of transfers from `source` to the reachable node with the fewest
+    /// leaders, if that node has at least two fewer. Returns each shard with its new leader.
     fn chain_from(
         &self,
         source: usize,
@@ -166,7 +168,7 @@ impl LeaderChoice<'_> {
             return None;
         }
         let mut reached = vec![source];
-        // Each node with the one before it, and the shard whose leader goes from there.
+        // For each reached node: its predecessor, and the shard whose leadership moves between them.
         let mut ways: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
         let mut position = 0;
         while let Some(&node) = reached.get(position) {
@@ -193,7 +195,7 @@ impl LeaderChoice<'_> {
         Some(chain)
     }
 
-    /// The nodes to which a leader may go from `node`, each with the first shard that allows it.
+    /// The transfer targets that are reachable from `node`, each with the first shard that allows the transfer.
     fn ways_from(&self, node: usize) -> Vec<(usize, usize)> {
         let shards = self.layout.nodes[node].shards.iter().copied();
         let led = shards.filter(|shard| self.leaders[*shard] == Some(node));
@@ -204,7 +206,7 @@ impl LeaderChoice<'_> {
         ways
     }
 
-    /// Gives leaders of busy shards to nodes that take fewer writes, as long as the numbers of leaders stay even.
+    /// Moves leaders of busy shards to nodes with less write load, while the leader counts stay balanced.
     fn balance_writes(&mut self) {
         let mut is_moving = true;
         while is_moving {
@@ -217,7 +219,7 @@ impl LeaderChoice<'_> {
         }
     }
 
-    /// True if `source` gave a leader away. Each time the sum of squares falls.
+    /// Returns true if a leader was moved off `source`. Each move lowers the sum of squares.
     fn give_writes_away(&mut self, source: usize) -> bool {
         let shards = &self.layout.shards;
         let is_meant = |shard: &usize| {
@@ -253,7 +255,7 @@ mod tests {
 
     const NODES: usize = 6;
 
-    /// Shards by the numbers of their nodes, each led by the first.
+    /// Builds a layout from the node IDs of each shard. The first node leads.
     fn layout(shards: &[Vec<u64>]) -> Layout {
         let mut cluster = Cluster::new(&[""; NODES]);
         for nodes in shards {
@@ -271,14 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_reaches_a_node_that_the_loaded_one_shares_no_shard_with() {
+    fn chain_reaches_node_without_shared_shard() {
         let mut layout = layout(&[vec![1, 2], vec![1, 2], vec![2, 3], vec![1, 3]]);
         layout.shards[3].leader = None;
         let leaders = [Some(1), Some(0), Some(2), None];
         assert_eq!(evened_out(&layout).leaders, leaders, "an unknown leader stays where it is");
     }
 
-    /// How many leaders are on nodes that are to have none, and the sum of squares of the others.
+    /// The number of leaders on ineligible nodes, and the sum of squared leader counts on the others.
     fn rank(layout: &Layout, leaders: &[Option<usize>]) -> (usize, usize) {
         let led = |node: usize| leaders.iter().filter(|leader| **leader == Some(node)).count();
         let (open, leaving): (Vec<usize>, Vec<usize>) =
@@ -304,7 +306,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_choice_of_leaders_is_more_even(
+        fn leader_counts_are_optimally_balanced(
             shards in prop::collection::vec(
                 prop::sample::subsequence(vec![1u64, 2, 3, 4, 5, 6], 1..=3).prop_shuffle(),
                 0..8,
@@ -324,7 +326,7 @@ mod tests {
         }
 
         #[test]
-        fn with_voters_everywhere_nodes_differ_by_one_leader_at_most(
+        fn leader_counts_differ_by_at_most_one_with_full_replication(
             shards in prop::collection::vec(Just(vec![1u64, 2, 3, 4, 5, 6]).prop_shuffle(), 0..60),
         ) {
             let layout = layout(&shards);

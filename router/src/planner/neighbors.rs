@@ -1,7 +1,7 @@
-//! Replicas that go where those of another shard are, because vaults are on their way to other nodes by their shard.
+//! Co-location of transit shards, which carry vaults to other nodes during a relocation.
 //!
-//! Owns when such a shard moves, and what keeps its nodes from taking it. Must never give it to other nodes than those of
-//! its neighbor: there it could hand nothing over.
+//! A vault can only move between shards on the same nodes. A transit shard is therefore placed on exactly the nodes of
+//! its neighbor shard, and never on others.
 
 use ledger_types::ShardId;
 
@@ -10,7 +10,7 @@ use super::layout::{INCOMING_PER_NODE_MAX, LOG_BYTES, Layout, Measure};
 use super::{ClusterView, PlanReason, PlanRefusal};
 
 impl Draft<'_> {
-    /// Moves each shard with a neighbor to the nodes of that one, all replicas at once.
+    /// Moves each transit shard to the nodes of its neighbor, all replicas in one change.
     pub(super) fn follow_neighbors(&mut self) {
         for shard in 0..self.layout.shards.len() {
             let neighbor = self.layout.shards[shard].neighbor;
@@ -53,7 +53,7 @@ impl Layout {
         self.shards[shard].voters.iter().map(|voter| voter.node).collect()
     }
 
-    /// Why a node of `neighbor` cannot take a replica of so many bytes, however long that waits for others.
+    /// Why a node of `neighbor` cannot take a replica of this size, ignoring the limit on incoming replicas.
     fn obstacle_of(&self, node: usize, neighbor: usize, bytes: u64) -> Option<PlanRefusal> {
         let (shard, id) = (self.shards[neighbor].id, self.nodes[node].id);
         if !self.nodes[node].is_eligible {
@@ -63,8 +63,8 @@ impl Layout {
     }
 }
 
-/// Errors if a node of `target` without a replica of `source` could not take so many bytes of vaults. Nodes that have just
-/// come count as if they had been there for long.
+/// Checks that every node of `target` without a replica of `source` could take `bytes` of vault data. Recently started
+/// nodes count as steady.
 pub fn check_nodes(
     view: &ClusterView<'_>,
     source: ShardId,

@@ -1,7 +1,7 @@
-//! The nodes that take replicas now, the least loaded first.
+//! Selection of target nodes for new replicas.
 //!
-//! Owns the order in which places are offered: a zone without the shard, then the lightest node. Must never offer a node
-//! that has the shard, lacks the disk for it, or is busy receiving others.
+//! Zones with the fewest voters of the shard are preferred, then the least loaded node. A node is skipped if it already
+//! has a replica of the shard, lacks disk space, or is at its limit of incoming replicas.
 
 use std::collections::BTreeSet;
 
@@ -9,34 +9,34 @@ use ledger_types::ShardId;
 
 use super::layout::{INCOMING_PER_NODE_MAX, Layout, Measure, NO_ZONE};
 
-/// Why no node takes a replica.
+/// Why no target node was found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Shortage {
-    /// One will, once others have arrived there.
+    /// A suitable node is at its limit of incoming replicas; retry later.
     Busy,
-    /// There is no place.
+    /// No node is suitable.
     Missing,
 }
 
-/// Whether a shard can wait for the zone that is best for it.
+/// Whether a shard can wait for a node in the best zone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Urgency {
-    /// A replica is missing: any zone will do.
+    /// A replica is missing, so any zone is acceptable.
     Immediate,
-    /// All replicas are there. Taking the second-best zone now would mean a second move later.
+    /// No replica is missing. Using the second-best zone now would cause a second move later.
     Patient,
 }
 
-/// A replica that needs a node.
+/// A new replica that needs a target node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Opening<'a> {
-    /// Its shard, by position in the layout.
+    /// Index of the shard in the layout.
     pub(super) shard: usize,
-    /// Nodes that the shard leaves.
+    /// Nodes whose replicas of the shard are being removed.
     pub(super) leaving: &'a [usize],
-    /// Nodes that other new replicas of the shard have.
+    /// Nodes that were already chosen for other new replicas of the shard.
     pub(super) chosen: &'a [usize],
-    /// Whether it can wait.
+    /// Whether the shard can wait for the best zone.
     pub(super) urgency: Urgency,
 }
 
@@ -45,9 +45,9 @@ pub(super) struct Opening<'a> {
 pub(super) struct Receivers {
     measure: Measure,
     free: Vec<BTreeSet<(u64, usize)>>,
-    /// Nodes that take replicas again once others have arrived.
+    /// Nodes at their limit of incoming replicas.
     busy: Vec<BTreeSet<(u64, usize)>>,
-    /// Under which load a node is listed.
+    /// The load under which each node is indexed.
     listed: Vec<Option<u64>>,
 }
 
@@ -63,7 +63,7 @@ impl Receivers {
         receivers
     }
 
-    /// To be called for each node that a change adds a replica to or takes one from.
+    /// Updates a node's entry. Must be called whenever a change adds or removes a replica on the node.
     pub(super) fn refresh(&mut self, layout: &Layout, node: usize) {
         let node_layout = &layout.nodes[node];
         let (free, busy) = (&mut self.free[node_layout.zone], &mut self.busy[node_layout.zone]);
@@ -80,8 +80,8 @@ impl Receivers {
         }
     }
 
-    /// Up to `per_zone` of the lightest nodes of each zone, the lightest first. None that is heavier than a busy one: what
-    /// went there now would go on to the other later.
+    /// Up to `per_zone` of the least loaded nodes of each zone, in ascending order of load. Excludes nodes with more
+    /// load than a busy one, because a replica placed there would later move again.
     pub(super) fn lightest(&self, per_zone: usize) -> Vec<(u64, usize)> {
         let busy = self.busy.iter().filter_map(BTreeSet::first).min();
         let busy = busy.map_or(u64::MAX, |(load, _)| *load);
@@ -92,10 +92,10 @@ impl Receivers {
         lightest
     }
 
-    /// The best node for a replica.
+    /// Picks the best target node for a replica.
     pub(super) fn find(&self, layout: &Layout, opening: Opening<'_>) -> Result<usize, Shortage> {
         let Opening { shard, leaving, chosen, urgency } = opening;
-        // In a large cluster thousands of shards wait for their turn: none of them looks at every node.
+        // Fast path: in a large cluster, thousands of shards may be waiting, and must not each scan all nodes.
         if self.free.iter().all(BTreeSet::is_empty) {
             let has_busy = self.busy.iter().any(|nodes| !nodes.is_empty());
             return Err(if has_busy { Shortage::Busy } else { Shortage::Missing });
@@ -109,7 +109,7 @@ impl Receivers {
         let is_system = layout.shards[shard].id == ShardId::SYSTEM;
         let places = self.free.iter().enumerate().filter_map(|(zone, nodes)| {
             let mut nodes = nodes.iter().copied().filter(|(_, node)| fits(*node));
-            // Pods with high numbers are the first to be scaled away, and seldom have a vote in `_system`.
+            // Prefer low node IDs for `_system`, because a scale-down removes the pods with the highest ordinals first.
             let (load, node) = match is_system {
                 true => nodes.map(|(_, node)| (0, node)).min(),
                 false => nodes.next(),

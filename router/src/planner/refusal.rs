@@ -1,31 +1,31 @@
-//! What is in the way of a change.
+//! Reasons why the planner cannot make a change, for operators and logs.
 //!
-//! Owns the reasons, each with what it is about, for operators and for logs. Must never say that something failed
-//! without naming the node, shard or zone that is the cause.
+//! Each reason names the node, shard or zone that causes it.
 
 use ledger_types::{NodeId, ShardId};
 use thiserror::Error;
 
-/// Why a change is not made.
+/// Why a change is blocked or rejected.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum PlanRefusal {
     #[error("node {node} does not exist")]
     UnknownNode { node: NodeId },
     #[error(
-        "this can split the cluster, so it is accepted only from a node itself: run the command there"
+        "this operation can cause split brain, so remote requests are rejected; run the command on a node"
     )]
     RemoteRequest,
     #[error("node {node} was removed")]
     NodeRemoved { node: NodeId },
-    #[error("no node would be left")]
+    #[error("cannot remove the last active node")]
     LastNode,
     #[error(
-        "{left} nodes would be left, and each shard has {factor} replicas; \
-         lower that first with `cluster set replication-factor`"
+        "only {left} nodes would remain, but the replication factor is {factor}; lower it first with `cluster set \
+         replication-factor`"
     )]
     TooFewNodes { left: usize, factor: usize },
-    /// A replication factor that makes no sense: an even number costs a replica more and survives no more losses.
+    /// The replication factor is too large or even. An even factor costs one more replica and tolerates no more
+    /// failures.
     #[error("the replication factor must be odd and at most {max}, not {factor}")]
     BadFactor { factor: usize, max: usize },
     #[error(
@@ -33,54 +33,56 @@ pub enum PlanRefusal {
     )]
     FixedThreshold { shard: ShardId, voters: usize, threshold: usize },
     #[error(
-        "{alive} voters of `_system` are there, and {required} must sign a change of its voters"
+        "only {alive} voters of `_system` are alive, but {required} must sign its membership change"
     )]
     TooFewSigners { alive: usize, required: usize },
     #[error("shard {shard} is not a data shard of this cluster")]
     UnknownShard { shard: ShardId },
-    #[error("the members of shard {shard} are changing")]
+    #[error("shard {shard} has a membership change in progress")]
     ShardChanging { shard: ShardId },
-    /// Too few voters are there to change anything, or too few would be afterwards.
-    #[error("shard {shard} has no majority: {alive} of {voters} voters are there")]
+    /// Too few voters are alive to make the change, or too few would be afterwards.
+    #[error("shard {shard} has no quorum: {alive} of {voters} voters are alive")]
     NoMajority { shard: ShardId, alive: usize, voters: usize },
     #[error(
-        "node {node} is there, or was until a moment ago; end it for good before it is given up"
+        "node {node} was recently reachable; shut it down permanently before declaring it lost"
     )]
     NodeAlive { node: NodeId },
-    /// What the node has of a shard must be known, and it does not answer.
-    #[error("node {node} does not answer; start it, or give it up as well")]
+    /// The state of the node's replicas is needed, but the node does not respond.
+    #[error("node {node} is unresponsive; start it, or declare it lost as well")]
     NodeSilent { node: NodeId },
-    #[error("shard {shard} has a majority")]
+    #[error("shard {shard} still has a quorum")]
     MajorityAlive { shard: ShardId },
-    #[error("nothing is left of shard {shard}; restore a snapshot into a new cluster")]
+    #[error("shard {shard} has no surviving replica; restore a backup into a new cluster")]
     ShardLost { shard: ShardId },
-    #[error("node {node} has more of the log of shard {shard}, so that one must go on")]
+    #[error("node {node} has a more up-to-date log of shard {shard}; run the recovery on that node")]
     OtherKnowsMore { shard: ShardId, node: NodeId },
     #[error(
-        "shard {shard} has no place for another replica; {nodes} nodes take replicas, \
-         and {full} of them have too little free disk space for it"
+        "no node can take another replica of shard {shard}: {nodes} nodes are eligible, and {full} of them have too \
+         little free disk space"
     )]
     NoPlace { shard: ShardId, nodes: usize, full: usize },
     #[error(
-        "node {node} of shard {shard} takes no replicas now: it is silent, has just come, or is to leave"
+        "node {node} of shard {shard} cannot take replicas now: it is unresponsive, recently started, or draining"
     )]
     NodeUnavailable { shard: ShardId, node: NodeId },
     #[error("node {node} of shard {shard} has too little free disk space for the vaults")]
     NodeFull { shard: ShardId, node: NodeId },
-    /// So many nodes are silent that the network is the likelier cause.
+    /// So many nodes are unresponsive that a network partition is the likelier cause.
     #[error(
-        "{silent} nodes are silent, and no more than {max} are given up without an operator's word"
+        "{silent} nodes are unresponsive, but at most {max} are replaced automatically; decommission those that are \
+         permanently lost"
     )]
     ManySilentNodes { silent: usize, max: usize },
-    /// A whole zone is silent, so that the network is the likelier cause.
+    /// A whole zone is unresponsive, so a network partition is the likelier cause.
     #[error(
-        "all nodes of zone {zone:?} are silent, and it is not given up without an operator's word"
+        "all nodes of zone {zone:?} are unresponsive, and a whole zone is not replaced automatically; decommission \
+         those that are permanently lost"
     )]
     SilentZone { zone: String },
 }
 
 impl PlanRefusal {
-    /// Its name for programs, which never changes.
+    /// The stable, machine-readable name of the reason.
     pub fn name(&self) -> &'static str {
         match self {
             PlanRefusal::UnknownNode { .. } => "UNKNOWN_NODE",
@@ -107,7 +109,7 @@ impl PlanRefusal {
         }
     }
 
-    /// The shard that it is about.
+    /// The affected shard, if any.
     pub fn shard(&self) -> Option<ShardId> {
         match self {
             PlanRefusal::FixedThreshold { shard, .. }
@@ -124,7 +126,7 @@ impl PlanRefusal {
         }
     }
 
-    /// The node that it is about.
+    /// The affected node, if any.
     pub fn node(&self) -> Option<NodeId> {
         match self {
             PlanRefusal::UnknownNode { node }

@@ -1,7 +1,7 @@
-//! What has to be done whether or not it makes the cluster more even: lost replicas, numbers of voters, draining nodes.
+//! Repair stages of the planner, which take priority over rebalancing: lost replicas, voter counts and draining nodes.
 //!
-//! Owns the order of these stages. Must never take a copy away because another one was lost, unless that one's node is to
-//! leave, nor leave `_system` without a voter of before, who vouches for the others.
+//! Losing a replica never reduces a shard's voter count, unless the lost replica's node is draining. Every change of
+//! `_system` keeps at least one previous voter, which signs for the new ones.
 
 use ledger_proof::Threshold;
 use ledger_proof::system_entity::NodeState;
@@ -13,7 +13,7 @@ use super::receivers::Urgency;
 use super::{PlanReason, PlanRefusal};
 
 impl Draft<'_> {
-    /// Plans everything that is not for evenness alone.
+    /// Runs all repair stages in order.
     pub(super) fn repair(&mut self) {
         self.replace_lost_incoming();
         self.replace_lost_replicas();
@@ -22,7 +22,8 @@ impl Draft<'_> {
         self.empty_draining_nodes();
     }
 
-    /// Shards that nothing changes yet, by number: `_system` is the first. Those with a neighbor go where that one goes.
+    /// Shards without a change in progress, in ID order, so `_system` comes first. Excludes transit shards, which
+    /// follow their neighbors.
     fn settled_shards(&self) -> Vec<usize> {
         self.unchanged_shards(|shard| shard.neighbor.is_none())
     }
@@ -38,7 +39,8 @@ impl Draft<'_> {
         voters.filter(|voter| is_meant(voter)).map(|voter| voter.node).collect()
     }
 
-    /// The only thing that may be done to a shard while it changes: one that never arrives would keep it changing.
+    /// Replaces lost learners. This is the only change allowed during another one, which would otherwise never
+    /// complete.
     fn replace_lost_incoming(&mut self) {
         for shard in 0..self.layout.shards.len() {
             if !self.layout.shards[shard].is_changing {
@@ -48,7 +50,7 @@ impl Draft<'_> {
             if lost.is_empty() {
                 continue;
             }
-            // A busy node counts: it takes the place later.
+            // A busy node counts, because it can take the replica later.
             let has_place = (0..self.layout.nodes.len()).any(|node| self.layout.fits(node, shard));
             match has_place {
                 true => self.replace(shard, &lost, PlanReason::LostIncoming),
@@ -57,8 +59,8 @@ impl Draft<'_> {
         }
     }
 
-    /// Ends a change without the new replicas that are lost: no other node can take their places. Where that would leave
-    /// the shard with fewer voters than before, they are waited for, unless their nodes are to leave: those could never be
+    /// Completes a change without its lost learners, when no node can replace them. If that would leave fewer voters
+    /// than before, the change waits for them instead, unless their nodes are draining: those could otherwise never be
     /// removed.
     fn give_up_incoming(&mut self, shard: usize, mut lost: Vec<usize>) {
         let before = self.layout.voters_before(shard);
@@ -75,10 +77,10 @@ impl Draft<'_> {
         self.change(shard, &[], &lost, PlanReason::LostIncoming);
     }
 
-    /// The shards that can lose the fewest further voters come first.
+    /// Replaces lost voters, starting with the shards that are closest to losing their quorum.
     fn replace_lost_replicas(&mut self) {
         let mut shards: Vec<(usize, usize, Vec<usize>)> = Vec::new();
-        // One that is held would wait for a lost replica forever.
+        // Include held transit shards, which would otherwise wait for a lost replica forever.
         for shard in self.unchanged_shards(|shard| shard.neighbor.is_none() || shard.is_held) {
             let lost = self.nodes_of(shard, |voter| voter.is_lost);
             if !lost.is_empty() {
@@ -93,7 +95,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Brings each shard to as many voters as it should have and as there are places for, odd numbers only.
+    /// Adds voters up to each shard's target, as far as nodes are available, keeping the count odd.
     fn add_missing_voters(&mut self) {
         for shard in self.settled_shards() {
             let count = self.layout.shards[shard].voters.len();
@@ -120,19 +122,19 @@ impl Draft<'_> {
         }
     }
 
-    /// Those that leave, and the voters that the shard can spare best, `count` in all.
+    /// Extends `leaving` to `count` nodes with the most dispensable voters.
     fn with_surplus(&self, shard: usize, mut leaving: Vec<usize>, count: usize) -> Vec<usize> {
         while leaving.len() < count {
             let voters = self.nodes_of(shard, |voter| !leaving.contains(&voter.node));
             let rank = |node: &usize| self.removal_rank(shard, *node, &leaving);
             let worst = voters.into_iter().max_by_key(rank);
-            leaving.push(worst.expect("more voters are there than leave"));
+            leaving.push(worst.expect("the shard has more voters than are removed"));
         }
         leaving
     }
 
-    /// The higher, the sooner a surplus voter goes: one that is not there, one on a node that is drained, one that shares
-    /// its zone, one on a loaded node.
+    /// Ranks a voter for removal; the highest goes first. The criteria in order: not alive, on a draining node, sharing
+    /// a zone, on a loaded node.
     fn removal_rank(
         &self,
         shard: usize,
@@ -167,7 +169,7 @@ impl Draft<'_> {
         let count = self.layout.shards[shard].voters.len();
         let fewest = self.layout.fewest_after_drain(shard);
         let rest = count - leaving.len();
-        // Only a fixed threshold asks for an even number.
+        // Only a fixed threshold can require an even number of voters.
         let staying = if odd_up_to(rest) >= fewest { odd_up_to(rest) } else { rest };
         if staying >= fewest {
             let leaving = self.with_surplus(shard, leaving, count - staying);
@@ -178,7 +180,7 @@ impl Draft<'_> {
             self.replace(shard, &leaving, PlanReason::Drain);
             return;
         }
-        // One voter of `_system` stays until another one of the same set has vouched for those that come.
+        // One voter of `_system` must stay until the new voters are established, so that it can sign for them.
         leaving.pop();
         if !leaving.is_empty() {
             self.replace(shard, &leaving, PlanReason::Drain);

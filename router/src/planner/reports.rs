@@ -1,8 +1,8 @@
-//! What nodes report about themselves and the shards that they lead, and since when.
+//! Node reports (heartbeats with load statistics), and the table in which the leader of `_system` tracks them.
 //!
-//! Owns the memory of the directory's leader: reports, since when a node is heard without a pause, and since when a
-//! shard rests. Must never read a clock, nor decide what a silence means: a new leader begins with an empty
-//! table and counts from then on.
+//! The table records the latest reports, how long each node has reported without a gap, and when each shard last
+//! changed. It is soft state: a new leader starts with an empty table and measures all durations from then on. The
+//! caller supplies the time, and the planner interprets the durations.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,51 +14,51 @@ use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 
 /// How often each node reports.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Longest pause between two reports of a node that counts as being there: three reports are lost.
+/// A node counts as unresponsive after this long without a report, which is three report intervals.
 pub const QUIET_AFTER: Duration = Duration::from_secs(15);
-/// Most vaults in the report of a shard.
+/// Maximum number of vaults in the report of a shard.
 pub const BUSIEST_VAULTS_MAX: usize = 10;
-/// Bounds for what a node reports, so that no sum overflows, whatever it says.
+/// Upper bounds for reported values, so that no report can overflow a sum.
 pub(super) const SHARD_BYTES_MAX: u64 = 1 << 40;
 const SHARD_RATE_MAX: u64 = 1 << 32;
 
-/// What a node says of itself, every [`REPORT_INTERVAL`].
+/// A node's status, sent every [`REPORT_INTERVAL`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct NodeReport {
     pub node: NodeId,
     pub disk_used_bytes: u64,
     pub disk_free_bytes: u64,
-    /// It was asked to end.
+    /// True if the node is shutting down.
     pub is_stopping: bool,
-    /// The newest rules for log entries that it knows.
+    /// The highest feature level that the node supports.
     pub feature_level: u32,
     pub led: Vec<ShardLoad>,
-    /// Its replicas that cannot follow their shard.
+    /// Local replicas that make no progress.
     pub stuck: Vec<StuckReplica>,
-    /// Its replicas whose state is being copied to it.
+    /// Local replicas that are receiving a snapshot.
     pub arriving: Vec<ArrivingReplica>,
 }
 
-/// What a shard costs, as its leader measures it.
+/// A shard's load, as measured by its leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ShardLoad {
     /// The shard.
     pub shard: ShardId,
-    /// The term in which the reporting node leads it.
+    /// The Raft term in which the reporting node leads the shard.
     pub term: u64,
     /// Bytes of one replica.
     pub bytes: u64,
-    /// Writes a second, mean over five minutes.
+    /// Writes per second, averaged over five minutes.
     pub writes_per_second: u64,
-    /// Reads a second that the leader answers, mean over five minutes.
+    /// Reads per second that the leader serves, averaged over five minutes.
     pub reads_per_second: u64,
-    /// Its vaults with most writes, and how many a second; none if others count as its busiest shards.
+    /// The vaults with the most writes, in writes per second. Reported only for the node's busiest shards.
     pub busiest_vaults: Vec<(VaultRef, u64)>,
 }
 
 impl ShardLoad {
-    /// The same within the bounds for every report, with the busiest vaults first.
+    /// Clamps all values to their bounds and sorts the vaults, busiest first.
     fn bounded(mut self) -> ShardLoad {
         self.bytes = self.bytes.min(SHARD_BYTES_MAX);
         self.writes_per_second = self.writes_per_second.min(SHARD_RATE_MAX);
@@ -72,25 +72,25 @@ impl ShardLoad {
     }
 }
 
-/// A replica that is damaged, or without progress although its node is there.
+/// A replica that is corrupt, or makes no progress although its node is up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StuckReplica {
     /// The shard.
     pub shard: ShardId,
     /// The replica.
     pub replica_id: ReplicaId,
-    /// For how long.
+    /// How long the replica has been stuck.
     pub duration: Duration,
 }
 
-/// A replica whose state is being copied to its node.
+/// A replica that is receiving a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArrivingReplica {
     /// The shard.
     pub shard: ShardId,
-    /// Bytes that have arrived.
+    /// Bytes received so far.
     pub received_bytes: u64,
-    /// Bytes of the whole copy.
+    /// Total size of the snapshot in bytes.
     pub bytes: u64,
 }
 
@@ -100,7 +100,7 @@ pub struct ReportTable {
     began_at: Duration,
     nodes: BTreeMap<NodeId, NodeRecord>,
     leaders: BTreeMap<ShardId, LeaderRecord>,
-    /// Whom each voter follows, and when it said so.
+    /// The leader that each voter follows, and when the voter reported it.
     followed: BTreeMap<(ShardId, NodeId), (NodeId, Duration)>,
     epochs: BTreeMap<ShardId, EpochRecord>,
 }
@@ -123,7 +123,7 @@ struct LeaderRecord {
 #[derive(Clone, Copy, Debug)]
 struct EpochRecord {
     epoch: u64,
-    /// `None` if it was always so.
+    /// When the shard last changed; `None` if it never has.
     since: Option<Duration>,
 }
 
@@ -131,7 +131,7 @@ struct EpochRecord {
 const FIRST_EPOCH: u64 = 1;
 
 impl ReportTable {
-    /// For a node that begins to lead the directory. All times are read from the same clock, which never goes back.
+    /// Creates an empty table for a new leader of `_system`. All times must come from the same monotonic clock.
     pub fn new(now: Duration) -> ReportTable {
         ReportTable {
             began_at: now,
@@ -142,7 +142,7 @@ impl ReportTable {
         }
     }
 
-    /// Accepts a report. The caller has checked that it comes from this node.
+    /// Records a report. The caller must have authenticated its sender.
     pub fn receive(&mut self, now: Duration, mut report: NodeReport) {
         let node = report.node;
         for load in std::mem::take(&mut report.led) {
@@ -151,14 +151,15 @@ impl ReportTable {
         let is_pause = |since: Duration| now.saturating_sub(since) > QUIET_AFTER;
         let steady_since = match self.nodes.get(&node) {
             Some(record) if !is_pause(record.heard_at) => record.steady_since,
-            // Nodes that were there all the time become steady together, whoever reports to a new leader first.
+            // Nodes that were up all along become steady together, regardless of the order of their first reports to a
+            // new leader.
             None if !is_pause(self.began_at) => self.began_at,
             _ => now,
         };
         self.nodes.insert(node, NodeRecord { heard_at: now, steady_since, report });
     }
 
-    /// Accepts whom a node follows in the shards that others lead and in which it has a vote.
+    /// Records the leaders that a node follows in the shards where it is a voter.
     pub fn receive_followed(
         &mut self,
         now: Duration,
@@ -176,7 +177,7 @@ impl ReportTable {
         let other = before.filter(|before| {
             before.node != node && now.saturating_sub(before.heard_at) <= QUIET_AFTER
         });
-        // Anybody can name a high term, so the voters that follow a node count first.
+        // Any node can claim a high term, so rank claims by their number of followers first.
         let rank = |leader, term| (self.followers(now, load.shard, leader), term);
         if other.is_some_and(|one| rank(one.node, one.load.term) > rank(node, load.term)) {
             return;
@@ -186,7 +187,7 @@ impl ReportTable {
         self.leaders.insert(record.load.shard, record);
     }
 
-    /// Number of other voters that lately said that they follow this node.
+    /// Number of other voters that recently reported following this leader.
     fn followers(&self, now: Duration, shard: ShardId, leader: NodeId) -> usize {
         let voters = self.followed.range((shard, NodeId(0))..=(shard, NodeId(u64::MAX)));
         let follows = |voter: NodeId, (followed, at): (NodeId, Duration)| {
@@ -195,7 +196,7 @@ impl ReportTable {
         voters.filter(|((_, voter), said)| follows(*voter, **said)).count()
     }
 
-    /// Notes which shards changed, and drops what the directory does not name any more. To be called before each plan.
+    /// Records which shards changed, and drops nodes and shards that left the metadata. Call before each plan.
     pub fn observe(
         &mut self,
         now: Duration,
@@ -221,32 +222,32 @@ impl ReportTable {
         self.nodes.get(&node).map(|record| &record.report)
     }
 
-    /// For how long a node has said nothing.
+    /// Time since the node's last report.
     pub fn silence(&self, now: Duration, node: NodeId) -> Duration {
         let heard_at = self.nodes.get(&node).map_or(self.began_at, |record| record.heard_at);
         now.saturating_sub(heard_at)
     }
 
-    /// For how long a node has reported without a pause; zero if it is quiet now.
+    /// How long a node has reported without a gap; zero if it is unresponsive now.
     pub fn steady_for(&self, now: Duration, node: NodeId) -> Duration {
         let record = self.nodes.get(&node).filter(|_| self.silence(now, node) <= QUIET_AFTER);
         record.map_or(Duration::ZERO, |record| now.saturating_sub(record.steady_since))
     }
 
-    /// The node that leads a shard, if one said so lately, and for how long it has.
+    /// The node that recently reported leading the shard, and how long it has led.
     pub fn leader(&self, now: Duration, shard: ShardId) -> Option<(NodeId, Duration)> {
         let record = self.leaders.get(&shard)?;
         let is_fresh = now.saturating_sub(record.heard_at) <= QUIET_AFTER;
         is_fresh.then(|| (record.node, now.saturating_sub(record.since)))
     }
 
-    /// What a shard's last known leader measured; nothing if there was none yet.
+    /// The load that the shard's last known leader reported; zeros if there was no report yet.
     pub fn load(&self, shard: ShardId) -> ShardLoad {
         let load = self.leaders.get(&shard).map(|record| record.load.clone());
         load.unwrap_or_else(|| ShardLoad { shard, ..ShardLoad::default() })
     }
 
-    /// How many shards each node leads that said so lately, and how many writes a second these take.
+    /// For each node, the number of shards that it recently reported leading, and their writes per second.
     pub fn led(&self, now: Duration) -> BTreeMap<NodeId, (u32, u64)> {
         let mut nodes: BTreeMap<NodeId, (u32, u64)> = BTreeMap::new();
         for (shard, record) in &self.leaders {
@@ -259,15 +260,15 @@ impl ReportTable {
         nodes
     }
 
-    /// Lets a shard rest from now on, because vaults go or come: what was measured before says little.
+    /// Restarts a shard's cooldown because vaults are moving in or out, which invalidates earlier measurements.
     pub fn disturb(&mut self, now: Duration, shard: ShardId) {
         if let Some(record) = self.epochs.get_mut(&shard) {
             record.since = Some(now);
         }
     }
 
-    /// For how long a shard has had this epoch and its vaults, as far as is known here. A shard that this table knew from
-    /// its beginning, and that never changed, has rested forever: so the first nodes that join get replicas at once.
+    /// How long the shard has had this epoch and its vaults, as far as this table knows. A shard that was present from
+    /// the start and has never changed has no cooldown, so the first nodes that join get replicas immediately.
     pub fn rest(&self, now: Duration, shard: ShardId, epoch: u64) -> Duration {
         let record = self.epochs.get(&shard).filter(|record| record.epoch == epoch);
         record.map_or(Duration::ZERO, |record| {
@@ -275,7 +276,7 @@ impl ReportTable {
         })
     }
 
-    /// For how long a replica has been stuck, if it is.
+    /// How long a replica has been stuck, if it is.
     pub fn stuck(&self, node: NodeId, replica_id: ReplicaId) -> Option<Duration> {
         let mut stuck = self.nodes.get(&node)?.report.stuck.iter();
         stuck.find(|one| one.replica_id == replica_id).map(|one| one.duration)
@@ -312,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_claims_the_last_of_all_terms_hides_no_leader() {
+    fn leader_claim_with_max_term_does_not_hide_real_leader() {
         let mut table = ReportTable::new(Duration::ZERO);
         // Node 3 lies, and is the first to report.
         leads(&mut table, 0, 3, u64::MAX);
@@ -322,14 +323,14 @@ mod tests {
         leads(&mut table, 3, 3, u64::MAX);
         follows(&mut table, 3, 3, 3);
         assert_eq!(leader(&table, 3), Some(1), "nobody else follows it");
-        // A real change of leaders.
+        // A real leader change.
         follows(&mut table, 5, 1, 2);
         leads(&mut table, 6, 2, 8);
         assert_eq!(leader(&table, 6), Some(2));
     }
 
     #[test]
-    fn a_claim_is_forgotten_once_it_is_not_repeated() {
+    fn leader_claim_expires_unless_repeated() {
         let mut table = ReportTable::new(Duration::ZERO);
         leads(&mut table, 0, 3, u64::MAX);
         leads(&mut table, 15, 1, 7);

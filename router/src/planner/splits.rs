@@ -1,7 +1,7 @@
-//! Which hot shard gives vaults to a new one on the same nodes, so that another node can lead a part of its writes.
+//! Load-based splitting: picks a hot shard to split, so that another node can lead part of its writes.
 //!
-//! Owns when a shard is hot, and when a split helps. Must never choose a shard whose writes are those of one vault, nor
-//! one that no other node could relieve: its parts would be split again and again.
+//! A split moves vaults to a new shard on the same nodes. A shard is not split if one vault dominates its writes, or if
+//! no other node could take load from its leader, because it would then be split over and over.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,15 +13,15 @@ use super::layout::{Layout, ShardLayout};
 use super::{ClusterView, PlannerSettings, ShardLoad};
 use crate::placement::Voter;
 
-/// A shard with fewer writes a second is not hot, unless it would be split for fewer.
+/// Minimum writes per second of a hot shard, unless the split threshold is lower.
 const HOT_WRITES: u64 = 200;
-/// A vault dominates its shard if all others together have less than one part in so many of the writes.
+/// A vault dominates its shard if all other vaults together have less than the shard's writes divided by this.
 const DIVISIBLE_PART: u64 = 4;
-/// Shards for each node that takes replicas, from which on nothing is split. Each costs a log and heartbeats.
+/// Splitting stops above this many shards per active node. Each shard costs a Raft log and heartbeats.
 const SHARDS_PER_NODE_MAX: usize = 16;
 
 impl PlannerSettings {
-    /// True if a shard takes many writes, and more than half of those that its leader's node takes.
+    /// True if a shard has a high write rate that is more than half of the writes on its leader's node.
     pub fn is_hot(&self, writes_per_second: u64, writes_of_node: u64) -> bool {
         let least = self.split_writes.map_or(HOT_WRITES, |writes| writes.min(HOT_WRITES));
         writes_per_second >= least && writes_per_second > writes_of_node / 2
@@ -29,22 +29,22 @@ impl PlannerSettings {
 }
 
 impl ShardLoad {
-    /// The vault that makes most of the writes, so that a split would leave one shard about as busy as this one.
+    /// The vault that receives so many of the writes that a split would leave one shard about as busy as this one.
     pub fn dominant_vault(&self) -> Option<VaultRef> {
         let (vault, writes) = self.busiest_vaults.first()?;
         let others = self.writes_per_second.saturating_sub(*writes);
         (others.saturating_mul(DIVISIBLE_PART) < self.writes_per_second).then_some(*vault)
     }
 
-    /// Writes a second that go with a split, about; 0 if nothing is known about the vaults.
+    /// Approximate writes per second that a split would move; 0 without per-vault statistics.
     fn divisible_writes(&self) -> u64 {
         let all = self.writes_per_second;
         self.busiest_vaults.first().map_or(0, |(_, most)| (all / 2).min(all.saturating_sub(*most)))
     }
 }
 
-/// Chooses the shard with most writes among those that a split helps, given who is to lead each shard. One at a time: who
-/// leads its parts decides about the next one.
+/// Picks the busiest shard that a split would help, given the preferred leaders. Shards are split one at a time,
+/// because the next choice depends on where the resulting leaders end up.
 pub(super) fn find_split(
     view: &ClusterView<'_>,
     layout: &Layout,
@@ -64,7 +64,7 @@ struct SplitSearch<'a> {
     view: &'a ClusterView<'a>,
     layout: &'a Layout,
     leaders: &'a BTreeMap<ShardId, Voter>,
-    /// Writes a second of the shards that each node is to lead.
+    /// Writes per second of the shards that each node is preferred to lead.
     led: BTreeMap<NodeId, u64>,
 }
 
@@ -87,7 +87,7 @@ impl<'a> SplitSearch<'a> {
         self.led.get(&node).copied().unwrap_or(0)
     }
 
-    /// True if the shard is hot, and the busiest node is clearly less busy once a part of it is led elsewhere.
+    /// True if the shard is hot, and leading part of it elsewhere would clearly reduce the load of the busiest node.
     fn helps(&self, shard: &ShardLayout) -> bool {
         let leader = shard.leader.map(|leader| self.layout.nodes[leader].id);
         let stays = self.leaders.get(&shard.id).map(|voter| voter.node) == leader;
@@ -107,8 +107,8 @@ impl<'a> SplitSearch<'a> {
     }
 }
 
-/// True if nothing has changed lately, so that the measured writes are those of the shard as it is, and all its nodes are
-/// there to confirm that vaults go.
+/// True if the shard has not changed recently, so that its measured writes are accurate, and all its voters are alive
+/// to confirm a vault move.
 fn is_quiet(shard: &ShardLayout) -> bool {
     shard.id != ShardId::SYSTEM
         && !shard.is_changing

@@ -1,4 +1,4 @@
-//! Plans carried into a model of the directory, which keeps entities as the commands will.
+//! Test harness that applies plans to a model of the metadata, in the same way as the real commands.
 
 use ledger_proof::system_entity::{NodeState, ReplicaRole, ShardReplica};
 use ledger_types::{ReplicaId, StoreId, VaultRef};
@@ -13,24 +13,24 @@ mod rules;
 mod splits;
 mod stages;
 
-/// Rounds after which a cluster that is left alone must have come to rest.
+/// Maximum number of rounds in which an undisturbed cluster must converge.
 const ROUNDS_MAX: usize = 400;
 
-/// A cluster whose nodes do what the plans say.
+/// A model cluster that executes the plans.
 #[derive(Clone)]
 pub(super) struct Cluster {
     pub(super) now: Duration,
     pub(super) nodes: Vec<Arc<NodeEntity>>,
     pub(super) shards: Vec<Arc<ShardEntity>>,
-    /// Nodes that say nothing.
+    /// Nodes that send no reports.
     pub(super) down: BTreeSet<NodeId>,
     pub(super) stopping: BTreeSet<NodeId>,
     pub(super) leaders: BTreeMap<ShardId, NodeId>,
-    /// Bytes and writes a second.
+    /// Bytes and writes per second of each shard.
     pub(super) loads: BTreeMap<ShardId, (u64, u64)>,
-    /// Writes a second of vaults.
+    /// Writes per second of each vault.
     pub(super) vaults: BTreeMap<ShardId, Vec<(VaultRef, u64)>>,
-    /// Since when replicas are stuck.
+    /// When each stuck replica became stuck.
     pub(super) stuck: BTreeMap<ReplicaId, Duration>,
     pub(super) disk_bytes: u64,
     pub(super) reports: ReportTable,
@@ -39,7 +39,7 @@ pub(super) struct Cluster {
     next_replica_id: u64,
 }
 
-/// In few words, for the inputs of properties that do not hold.
+/// A compact format, for the inputs of failed property tests.
 impl std::fmt::Debug for Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let zones: Vec<&str> = self.nodes.iter().map(|node| node.zone.as_str()).collect();
@@ -98,7 +98,7 @@ impl Cluster {
         id
     }
 
-    /// The next shard, led by the first of its nodes.
+    /// Adds a shard that is led by the first of its nodes.
     pub(super) fn add_shard(&mut self, nodes: &[u64], bytes: u64, writes: u64) -> ShardId {
         let id = ShardId(self.shards.len() as u64);
         let replicas = nodes.iter().map(|node| {
@@ -150,13 +150,13 @@ impl Cluster {
         NodeReport { led: led.collect(), stuck: stuck.collect(), ..self.short_report(node) }
     }
 
-    /// Lets time pass. Who is there reports, and shards whose leader is not elect another one.
+    /// Advances time. Live nodes report, and shards whose leader is down elect another one.
     pub(super) fn wait(&mut self, seconds: u64) {
         let (begin, end) = (self.now, self.now + Duration::from_secs(seconds));
         self.elect();
         let nodes: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         while self.now < end {
-            // In between nothing changes, and that a node is there says enough.
+            // Nothing changes in between, so a report without loads is enough.
             let is_short = self.now > begin && self.now + QUIET_AFTER < end;
             self.now = (self.now + QUIET_AFTER).min(end);
             for node in nodes.iter().filter(|node| !self.down.contains(node)) {
@@ -196,7 +196,7 @@ impl Cluster {
         }
     }
 
-    /// The next steps, each checked.
+    /// Plans the next steps and checks the invariants of each.
     pub(super) fn plan(&self) -> Plan {
         let plan = plan(&self.view());
         let mut newcomers: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -214,7 +214,7 @@ impl Cluster {
         plan
     }
 
-    /// What `ChangeReplicas` will do to the shard's entity.
+    /// Applies a change to the shard entity, as `ChangeReplicas` does.
     pub(super) fn begin(&mut self, change: &ReplicaChange) {
         let shard = Arc::make_mut(&mut self.shards[change.shard.0 as usize]);
         let is_changing = shard.is_changing();
@@ -236,7 +236,7 @@ impl Cluster {
         shard.epoch += 1;
     }
 
-    /// What `FinishChange` will do, for each shard whose newcomers are there.
+    /// Completes each change whose new replicas are up, as `FinishChange` does.
     pub(super) fn finish(&mut self) {
         for shard in &mut self.shards {
             let waits = |one: &ShardReplica| one.in_new_set && self.down.contains(&one.node);
@@ -254,7 +254,7 @@ impl Cluster {
         self.elect();
     }
 
-    /// Does what is planned until nothing is any more, and returns all changes.
+    /// Executes plans until the cluster converges, and returns all changes.
     pub(super) fn run(&mut self) -> Vec<ReplicaChange> {
         let mut changes = Vec::new();
         for _ in 0..ROUNDS_MAX {
@@ -272,7 +272,7 @@ impl Cluster {
             changes.extend(plan.changes);
             self.wait(630);
         }
-        panic!("it does not end: {:?}", &changes[changes.len().saturating_sub(20)..]);
+        panic!("planning does not converge: {:?}", &changes[changes.len().saturating_sub(20)..]);
     }
 
     pub(super) fn voters(&self, shard: u64) -> Vec<u64> {
@@ -295,7 +295,7 @@ impl Cluster {
     }
 }
 
-/// One change a line: `shard: leaving -> coming, reason`.
+/// Formats one change per line: `shard: removed -> added, reason`.
 pub(super) fn written(changes: &[ReplicaChange]) -> Vec<String> {
     let list =
         |nodes: Vec<NodeId>| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");

@@ -1,4 +1,4 @@
-//! Rolling restarts and replacements from the view of one node.
+//! Tests of readiness during rolling restarts and node replacements.
 
 use ledger_types::ReplicaId;
 
@@ -58,7 +58,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_replaced_disk_is_waited_for_until_the_last_replica_votes() {
+fn readiness_after_disk_replacement_waits_for_last_voter() {
     let count = CHANGES_PER_NODE_MAX as u64 + 2;
     let mut cluster = Cluster::with_new_disk(count);
     // Before `_system` assigns the first replica, and while it assigns four at a time.
@@ -83,7 +83,7 @@ fn a_replaced_disk_is_waited_for_until_the_last_replica_votes() {
 }
 
 #[test]
-fn a_node_that_its_directory_does_not_know_is_not_ready() {
+fn readiness_requires_node_in_metadata() {
     let mut cluster = Cluster::with_new_disk(2);
     let newcomer = cluster.nodes.pop().expect("it came last");
     cluster.nodes[2] = node(3, "c", NodeState::Active);
@@ -97,7 +97,7 @@ fn a_node_that_its_directory_does_not_know_is_not_ready() {
 }
 
 #[test]
-fn a_node_that_was_away_is_ready_once_it_has_what_it_missed() {
+fn readiness_after_restart_waits_for_catch_up() {
     let mut cluster = Cluster::new(2, ReplicaProgress::Unheard);
     assert_eq!(cluster.report(0), (2, true), "a leader may have more");
     cluster.replicas.insert(ShardId(0), ReplicaProgress::Level);
@@ -115,20 +115,20 @@ fn a_node_that_was_away_is_ready_once_it_has_what_it_missed() {
 }
 
 #[test]
-fn hibernated_shards_do_not_keep_a_cluster_from_starting() {
+fn readiness_does_not_wait_for_hibernated_shards() {
     let mut cluster = Cluster::new(5, ReplicaProgress::Unheard);
     assert_eq!(cluster.report(0), (5, true));
     assert_eq!(cluster.report(HEARING.as_secs()), (0, false));
 }
 
 #[test]
-fn a_replica_that_never_comes_is_waited_for_so_long_and_no_longer() {
+fn readiness_times_out_for_missing_replica() {
     let patience = PATIENCE.as_secs();
     let mut cluster = Cluster::with_new_disk(2);
     assert_eq!(cluster.report(0), (2, true));
     assert_eq!(cluster.report(patience - 1), (2, true));
     assert_eq!(cluster.report(patience), (2, false), "it is reported, and not waited for");
-    // Another byte restarts the wait; but bytes that never complete a replica stop counting in the end.
+    // Each received byte restarts the timeout, but only up to a limit if no replica completes.
     let mut now = patience;
     while now < patience * u64::from(PATIENCE_WITH_PROGRESS) {
         cluster.snapshot_bytes += 1;
@@ -146,7 +146,7 @@ fn a_replica_that_never_comes_is_waited_for_so_long_and_no_longer() {
 }
 
 #[test]
-fn a_replica_in_the_place_of_a_living_one_is_not_waited_for() {
+fn readiness_ignores_learner_that_replaces_live_replica() {
     let mut cluster = Cluster::new(1, ReplicaProgress::Level);
     cluster.nodes.push(node(4, "d", NodeState::Active));
     cluster.here = 4;
@@ -159,7 +159,7 @@ fn a_replica_in_the_place_of_a_living_one_is_not_waited_for() {
 }
 
 #[test]
-fn a_shard_that_is_made_just_now_lacks_nothing() {
+fn readiness_ignores_newly_created_shard() {
     let mut cluster = Cluster::new(2, ReplicaProgress::Level);
     cluster.replicas.remove(&ShardId(1));
     assert_eq!(cluster.report(0), (0, false));

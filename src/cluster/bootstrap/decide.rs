@@ -1,29 +1,28 @@
-//! Decides the next step of a node without a cluster, from what it sees. Pure.
+//! The bootstrap protocol's decision logic: a pure function from a node's view of its peers to its next step.
 //!
-//! Owns the rules that keep a set of nodes from ever creating two clusters. Must never do I/O. All answers in a view
-//! must have been requested while the node held the view's promise: an older answer proves nothing about a later
-//! promise.
+//! These rules keep a set of nodes from ever creating two clusters. All responses in a view must have been requested
+//! while the node held the view's promise, because an older response proves nothing about a later promise.
 //!
-//! Why it is safe: only the founder with the lowest name, the proposer, drives a genesis to adoption, and it adopts
-//! before it asks anyone else to. So a proposer that has only promised has asked nobody to adopt, and may withdraw.
-//! Another founder releases a promise only if the proposer has withdrawn it, or if one of its founders is in another
-//! cluster and so can never have promised it. In both cases the genesis can never be adopted. Every node holds at most
-//! one promise, and any two sets of founders that could be chosen at the same time share a node.
+//! Safety: only the initial member with the lowest name, the proposer, drives a genesis to adoption, and it adopts
+//! before it asks any peer to. A proposer that has only promised may therefore withdraw. Another initial member
+//! releases a promise only if the proposer has withdrawn it, or if one of its members is in another cluster and so can
+//! never have promised it. In both cases the genesis can never be adopted. Every node holds at most one promise, and
+//! any two sets of initial members that could be chosen concurrently intersect.
 //!
-//! A proposer may disappear for good, or may have been an unknown peer. So a promise is set aside after a while, if no
-//! other founder can have adopted it unseen. It is still stored: should the genesis turn out to be adopted, the node
-//! takes its place in it.
+//! Liveness: a proposer may disappear permanently, or may have been an unknown peer. A promise is therefore abandoned
+//! after a timeout, if no unresponsive initial member can have adopted it. It stays on disk, so that the node can still
+//! adopt the genesis if its cluster turns out to exist.
 
 use ledger_types::ClusterId;
 
 use crate::membership::{Founder, GenesisPromise};
 
-/// Another node's answer to a probe.
+/// A peer's response to a probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerView {
-    /// Its identity.
+    /// The peer's identity.
     pub founder: Founder,
-    /// How many founders it waits for.
+    /// The number of initial members that the peer expects.
     pub expect: usize,
     /// The cluster that it is a member of.
     pub cluster: Option<ClusterId>,
@@ -36,25 +35,25 @@ pub struct PeerView {
 pub struct FoundingView {
     /// The node itself.
     pub me: Founder,
-    /// How many founders it waits for; at least 1.
+    /// The number of initial members that this node expects; at least 1.
     pub expect: usize,
     /// The genesis that it held during the whole poll.
     pub promise: Option<GenesisPromise>,
-    /// The other nodes that answered, each store once.
+    /// The peers that responded, one entry per store.
     pub peers: Vec<PeerView>,
-    /// Listed addresses that did not answer.
+    /// Number of listed addresses that did not respond.
     pub unanswered: usize,
     /// True if the addresses are configured; a list from DNS may be incomplete.
     pub is_list_complete: bool,
     /// True if the set of responding nodes has not changed for a while.
     pub is_stable: bool,
-    /// True if the proposer of the held promise has been silent for too long.
+    /// True if the proposer of the held promise has been unresponsive for too long.
     pub is_proposer_gone: bool,
-    /// Other founders of the held promise that may be running but do not answer.
+    /// Number of other initial members of the held promise that may be running but do not respond.
     pub silent_founders: usize,
 }
 
-/// The next step.
+/// The next bootstrap step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
     /// Ask the members of this cluster to register this node.
@@ -63,11 +62,11 @@ pub enum Step {
     Complete,
     /// Release the held promise: it can never be adopted.
     Release,
-    /// Set the held promise aside: nobody is left who could drive it to adoption.
+    /// Abandon the held promise: no node is left that could drive it to adoption.
     Abandon,
-    /// Ask every founder of the held promise to promise it too; adopt once all have.
+    /// Request the promise of every initial member, and adopt the genesis once all have promised.
     Drive,
-    /// Promise a new genesis with these founders, ascending by name, this node first.
+    /// Propose a new genesis with these initial members, sorted by name, this node first.
     Propose(Vec<Founder>),
     /// Do nothing yet.
     Wait(WaitReason),
@@ -79,29 +78,29 @@ pub enum Step {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum WaitReason {
-    /// Fewer nodes than expected founders have answered.
+    /// Fewer nodes have responded than the expected number of initial members.
     Founders {
         /// Nodes that are present, this one included.
         present: usize,
     },
     /// Unresponsive listed nodes might have lower names, or the view is not stable yet.
     OtherNodes {
-        /// Listed addresses that did not answer.
+        /// Number of listed addresses that did not respond.
         unanswered: usize,
     },
-    /// The founder with the lowest name has to act.
+    /// The initial member with the lowest name has to act.
     Proposer { name: String },
-    /// This node is not a founder, and joins once there is a cluster.
+    /// This node is not an initial member, and joins once the cluster exists.
     Cluster,
     /// Two nodes have the same name.
     SameName { name: String },
-    /// A founder is configured with another number of founders.
+    /// An initial member is configured with a different number of initial members.
     OtherExpect { name: String, expect: usize },
 }
 
 /// Decides the next step.
 pub fn next_step(view: &FoundingView) -> Step {
-    assert!(view.expect >= 1, "a cluster has a founder");
+    assert!(view.expect >= 1, "a cluster needs at least one initial member");
     match &view.promise {
         Some(promise) => step_with_promise(view, promise),
         None => step_alone(view),
@@ -145,7 +144,7 @@ fn must_withdraw(view: &FoundingView, promise: &GenesisPromise) -> bool {
     })
 }
 
-/// The peer's answer, completed with the one field that probes do not report.
+/// The peer's identity, completed with the zone, which probes do not report.
 fn peer_as_promised(peer: &PeerView, promised: &Founder) -> Founder {
     Founder { zone: promised.zone.clone(), ..peer.founder.clone() }
 }
@@ -188,8 +187,8 @@ fn step_alone(view: &FoundingView) -> Step {
     Step::Propose(founders.iter().map(|(founder, _)| (*founder).clone()).collect())
 }
 
-/// Whether any other possible choice of founders shares a node with this one: either all listed nodes are present, so
-/// there is only one choice, or the founders are a majority of those listed.
+/// True if every other possible choice of initial members intersects this one: either all listed nodes responded, so
+/// there is only one choice, or the initial members are a majority of the listed nodes.
 fn may_choose(view: &FoundingView, listed: usize) -> bool {
     let is_complete = view.unanswered == 0;
     if is_complete && view.is_list_complete {

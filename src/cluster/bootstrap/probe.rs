@@ -1,7 +1,7 @@
-//! Probes every listed address.
+//! Peer discovery: resolves the configured addresses and probes them.
 //!
-//! Owns the addresses, the connections for bootstrap and the time since the set of responding nodes last changed. Must
-//! never decide anything.
+//! Each poll produces the view from which `decide` picks the next bootstrap step. The module also tracks how long the
+//! set of responding peers has been stable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::membership::{
 use crate::transport::channels::endpoint;
 use crate::transport::introduce_to;
 
-/// Time limit for an answer to a probe, or from DNS.
+/// Timeout for a probe or a DNS lookup.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const ADDRESSES_MAX: usize = 1024;
 
@@ -79,8 +79,7 @@ impl Peers {
         }
     }
 
-    /// Probes every address at once. If no listed address answers, a member of a cluster also tries the addresses that
-    /// it remembers.
+    /// Probes all addresses concurrently. If no listed peer responds, a cluster member also tries its stored addresses.
     pub(crate) async fn poll(&mut self) -> PollResult {
         let local = self.state.local().clone();
         let promise = self.state.standing().promise().cloned();
@@ -139,7 +138,7 @@ impl Peers {
                         tracing::warn!(
                             name,
                             address,
-                            "a node does not show the join secret, and is passed over"
+                            "ignoring peer that failed join secret authentication"
                         );
                     }
                     answers.unanswered.push(address);
@@ -148,7 +147,7 @@ impl Peers {
                     answers.members.extend(peer.cluster.map(|cluster| (cluster, address)));
                     answers.peers.insert(peer.founder.store, peer);
                 }
-                // This node's own listener may be slow to answer; it is not another node.
+                // This node's own listener may be slow to respond; it is not a missing peer.
                 None if address == local.address => {}
                 None => answers.unanswered.push(address),
             }
@@ -158,7 +157,7 @@ impl Peers {
     /// The member addresses that this node stored last; none before it first read the cluster metadata.
     fn remembered(&self) -> Vec<String> {
         let remembered = self.state.remembered_addresses().unwrap_or_else(|error| {
-            tracing::warn!(%error, "remembered addresses cannot be read");
+            tracing::warn!(%error, "failed to read stored peer addresses");
             Vec::new()
         });
         remembered.into_iter().map(|(_, address)| address).take(ADDRESSES_MAX).collect()
@@ -197,7 +196,7 @@ impl Peers {
 }
 
 impl Peers {
-    /// Whether the proposer of the held promise has neither answered nor sent a request for too long.
+    /// True if the proposer of the held promise has neither responded nor sent a request for too long.
     fn is_proposer_gone(&mut self, promise: Option<&GenesisPromise>, peers: &[PeerView]) -> bool {
         let Some(promise) = promise else {
             self.proposer = None;
@@ -213,8 +212,8 @@ impl Peers {
         heard.elapsed().min(self.state.unasked_for()) >= self.settings.proposer_time_max
     }
 
-    /// Founders other than this node and the proposer that may be at an unresponsive address. Addresses from DNS do not
-    /// show which node they belong to, so any of them may be any founder.
+    /// Counts the initial members, other than this node and the proposer, that may be at an unresponsive address. An
+    /// address from DNS does not identify its node, so it may belong to any of them.
     fn silent_founders(
         &self,
         promise: &GenesisPromise,
@@ -263,13 +262,13 @@ async fn ask_one(
     Some((peer, has_join_secret))
 }
 
-/// The store of the node that currently answers at an address; `None` if none does.
+/// The store of the node that currently responds at an address; `None` if none does.
 pub(crate) async fn store_at(state: &PeerState, address: &str) -> Option<StoreId> {
     let (peer, _) = ask_one(state, &mut client(address)?, probe_request(state)).await?;
     Some(peer.founder.store)
 }
 
-/// The highest feature level that a node's build supports; `None` if the node does not answer or rejects this one.
+/// The highest feature level that a node's build supports; `None` if the node does not respond or rejects this one.
 pub(crate) async fn known_level_of(state: &PeerState, node: &NodeEntity) -> Option<u32> {
     let mut client = client(&node.address)?;
     let (_, drawn) = challenge(state, &mut client).await?;
@@ -292,18 +291,18 @@ pub(crate) async fn challenge(
     Some((store, answer.challenge))
 }
 
-/// The result of introducing this node to other members.
+/// The combined result of this node's handshakes with other members.
 #[derive(Default)]
 pub(crate) struct Handshakes {
-    /// True if a majority of the metadata shard's voters accepts it.
+    /// True if a quorum of `_system` voters accepts this node.
     is_accepted: bool,
-    /// Why one of them rejects it, if the reason is this store.
+    /// A peer's rejection of this node's store, if there was one.
     pub(crate) refusal: Option<Refusal>,
 }
 
 impl Handshakes {
-    /// Whether the node may start to serve. For a while, some may still be connected to its previous process; a
-    /// minority that keeps saying so, or that rejects it permanently, is damaged or lies.
+    /// True if the node may start to serve. Peers may briefly remain connected to its previous process. A minority that
+    /// keeps claiming this, or that rejects the node permanently, is corrupt or dishonest and is ignored.
     pub(crate) fn may_serve(&self, waited: Duration) -> bool {
         match &self.refusal {
             None => true,
@@ -315,8 +314,8 @@ impl Handshakes {
     }
 }
 
-/// Introduces this node to the nodes at these addresses, all at once. A majority that rejects its store permanently
-/// stops the node (see [`PeerState::turned_away`]); silence has no effect. Those that accept it report their addresses.
+/// Performs handshakes with these addresses concurrently. The node stops if a quorum rejects its store permanently (see
+/// [`PeerState::turned_away`]); unresponsive peers have no effect. Peers that accept the node report their addresses.
 pub(crate) async fn introduce(state: &Arc<PeerState>, addresses: Vec<String>) -> Handshakes {
     let mut asked = JoinSet::new();
     for address in addresses {
@@ -365,7 +364,7 @@ impl VoterBook {
 }
 
 impl AddressBook for VoterBook {
-    /// Unknown here: the addresses are what the introductions ask for.
+    /// Always `None`: the handshakes are what discovers the addresses.
     fn address(&self, _node: NodeId) -> Option<String> {
         None
     }
@@ -379,19 +378,19 @@ impl AddressBook for VoterBook {
     }
 }
 
-/// The addresses of a host name; none if the name is not known yet.
+/// Resolves a host name. Returns no addresses if the name does not resolve yet.
 async fn resolve(service: &str) -> Vec<String> {
     match timeout(PROBE_TIMEOUT, tokio::net::lookup_host(service.to_owned())).await {
         Ok(Ok(found)) => found.map(|address| address.to_string()).collect(),
         Ok(Err(error)) => {
-            tracing::debug!(service, %error, "the name of the service is not known");
+            tracing::debug!(service, %error, "failed to resolve the peer service name");
             Vec::new()
         }
         Err(_) => Vec::new(),
     }
 }
 
-/// Parses an answer; a malformed one counts as none.
+/// Parses a probe response; `None` if it is malformed.
 fn read_answer(answer: &ProbeResponse) -> Option<PeerView> {
     let wire = answer.founder.as_ref()?;
     let founder = Founder {

@@ -1,7 +1,6 @@
-//! Registers this node with the metadata shard, or reports its new address.
+//! Registers this node, or its new address, with the leader of `_system`.
 //!
-//! Owns finding the metadata shard's leader. Must never stop a node that is registered: one leader's answer is not
-//! enough for that.
+//! A rejection never stops a node that is already registered, because one leader's response is not enough for that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +14,14 @@ use super::{BootstrapSettings, WaitLog};
 use crate::membership::promises::ClusterStanding;
 use crate::membership::{JoiningNode, PeerState, StateError};
 
-/// Time limit for registering this node.
+/// Timeout for a join request.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many leader hints a join request follows before it starts over.
+/// Maximum number of leader hints that a join request follows before it starts over.
 const JOIN_HOPS_MAX: usize = 4;
-/// Pause between attempts to report a new address.
+/// Interval between attempts to register a new address.
 const REPORT_AGAIN: Duration = Duration::from_millis(500);
 
-/// Asks members of the cluster to register this node, following hints to the leader. Errors: a retry cannot help.
+/// Asks members of the cluster to register this node, following hints to the leader. Errors are permanent rejections.
 pub(crate) async fn ask_members(
     state: &PeerState,
     members: Vec<String>,
@@ -49,7 +48,7 @@ pub(crate) async fn ask_members(
     Ok(None)
 }
 
-/// Asks one node; `Err(None)` if it does not answer.
+/// Sends a join request to one node; `Err(None)` if it does not respond.
 async fn ask_join(
     state: &PeerState,
     address: &str,
@@ -63,7 +62,7 @@ async fn ask_join(
     let answer = match timeout(JOIN_TIMEOUT, asking).await {
         Ok(Some(Ok(answer))) => answer.into_inner().answer,
         Ok(Some(Err(status))) => {
-            tracing::info!(address, %status, "cannot ask to join");
+            tracing::info!(address, %status, "failed to send join request");
             return Err(None);
         }
         Ok(None) | Err(_) => return Err(None),
@@ -75,7 +74,7 @@ async fn ask_join(
     }
 }
 
-/// Whether a retry cannot help.
+/// True if the rejection is permanent, so that a retry cannot succeed.
 fn is_final(refusal: &Refusal) -> bool {
     match refusal.reason() {
         RefusalReason::OtherCluster
@@ -95,26 +94,26 @@ fn is_final(refusal: &Refusal) -> bool {
     }
 }
 
-/// Keeps this node's registered address and zone up to date. Returns once they are; until then the other nodes learn
-/// them from introductions, so that shards whose members have all moved can reconnect.
+/// Updates this node's address and zone in the metadata, and returns once they are current. Until then, peers learn the
+/// address from handshakes, so that a shard can reconnect even if all its members have moved.
 pub async fn keep_registered(state: Arc<PeerState>, settings: BootstrapSettings) {
     if state.is_registered() {
         return;
     }
     let ClusterStanding::Member(cluster) = state.standing() else { return };
     let address = &state.local().address;
-    tracing::info!(address, "telling the cluster that this node is reached elsewhere than before");
+    tracing::info!(address, "registering this node's new address or zone");
     let (mut peers, mut reported) = (Peers::new(state.clone(), settings), WaitLog::default());
     loop {
         let members = peers.poll().await.members(cluster);
         probe::introduce(&state, members.clone()).await;
         match register_address(&state, members, cluster, &mut reported).await {
             Ok(true) => {
-                tracing::info!(address, "the directory says where this node is reached");
+                tracing::info!(address, "registered this node's address in the metadata");
                 return;
             }
             Ok(false) => tokio::time::sleep(REPORT_AGAIN).await,
-            // The node stops by itself if its rows cannot be written.
+            // A failed write of the membership state already stops the node.
             Err(_) => return,
         }
     }
@@ -136,7 +135,7 @@ async fn register_address(
         || match ask_members(state, members, cluster, reported).await {
             Ok(joined) => joined.is_some_and(|joined| state.is_own_place(&joined)),
             Err(refusal) => {
-                reported.say(format!("the new address is refused: {}", refusal.detail), &[]);
+                reported.say(format!("address update was rejected: {}", refusal.detail), &[]);
                 false
             }
         };

@@ -1,4 +1,4 @@
-//! Nodes that find each other over loopback, with crashes at every durable write.
+//! Bootstrap tests over loopback, with crashes at every durable write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ fn clusters(outcomes: &[Result<NodeMembership, BootstrapError>]) -> Vec<ClusterI
 }
 
 #[tokio::test]
-async fn one_node_founds_alone() {
+async fn bootstrap_works_with_single_node() {
     let nodes = nodes(1, 1).await;
     let outcome = establish_all(&nodes).await.remove(0).expect("founded");
     assert_eq!(outcome.identity.node, NodeId(1));
@@ -70,7 +70,7 @@ async fn one_node_founds_alone() {
 }
 
 #[tokio::test]
-async fn three_nodes_found_one_cluster_and_number_themselves_by_name() {
+async fn bootstrap_of_three_nodes_assigns_ids_by_name() {
     let nodes = nodes(3, 3).await;
     let outcomes = establish_all(&nodes).await;
     assert_eq!(clusters(&outcomes).len(), 1);
@@ -95,7 +95,7 @@ async fn three_nodes_found_one_cluster_and_number_themselves_by_name() {
 }
 
 #[tokio::test]
-async fn every_crash_of_every_founder_is_survived() {
+async fn bootstrap_survives_crash_at_every_write() {
     for crashing in 0..3 {
         for write in 0..3 {
             for crash in [Crash::BeforeWrite(write), Crash::AfterWrite(write)] {
@@ -128,7 +128,7 @@ async fn every_crash_of_every_founder_is_survived() {
 }
 
 #[tokio::test]
-async fn a_later_node_joins_and_a_taken_name_is_final() {
+async fn join_succeeds_and_rejects_taken_name_permanently() {
     let founders = nodes(1, 1).await;
     let founded = establish_all(&founders).await.remove(0).expect("founded");
     founders[0].serve();
@@ -155,7 +155,7 @@ async fn a_later_node_joins_and_a_taken_name_is_final() {
 }
 
 #[tokio::test]
-async fn a_hint_leads_to_the_leader() {
+async fn join_follows_leader_hint() {
     let founders = nodes(2, 2).await;
     let outcomes = establish_all(&founders).await;
     let cluster = clusters(&outcomes);
@@ -171,7 +171,7 @@ async fn a_hint_leads_to_the_leader() {
 }
 
 #[tokio::test]
-async fn a_node_between_two_clusters_stops() {
+async fn bootstrap_fails_if_peers_belong_to_two_clusters() {
     let first = nodes(1, 1).await;
     let second = vec![TestNode::start(2, 1, MemoryRows::new()).await];
     establish_all(&first).await.remove(0).expect("founded");
@@ -183,7 +183,7 @@ async fn a_node_between_two_clusters_stops() {
 }
 
 #[tokio::test]
-async fn another_name_on_a_members_directory_is_refused() {
+async fn restart_rejects_changed_node_name() {
     let nodes = nodes(1, 1).await;
     establish_all(&nodes).await.remove(0).expect("founded");
     let mut local = nodes[0].state.local().clone();
@@ -216,20 +216,20 @@ fn stopped_by(outcome: Result<NodeMembership, BootstrapError>) -> StateError {
 }
 
 #[tokio::test]
-async fn a_removed_store_does_not_start_again() {
+async fn restart_rejects_removed_store() {
     let (first, second) = pair().await;
     let peers = [second.address.clone()];
     start_again(&first, &first.rows, 2, &peers).await.expect("a member");
     second.book.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
     let error = stopped_by(start_again(&first, &first.rows, 3, &peers).await);
     assert!(matches!(error, StateError::Removed { .. }), "{error:?}");
-    // From now on it knows without asking another node.
+    // The rejection is now persisted, so no peer is needed.
     let error = stopped_by(start_again(&first, &first.rows, 4, &[]).await);
     assert!(matches!(error, StateError::Removed { .. }), "{error:?}");
 }
 
 #[tokio::test]
-async fn an_old_copy_of_a_directory_does_not_start_however_often_it_is_tried() {
+async fn restart_always_rejects_stale_copy_of_data_directory() {
     let (first, second) = pair().await;
     let peers = [second.address.clone()];
     let copy = first.rows.copy();
@@ -238,14 +238,14 @@ async fn an_old_copy_of_a_directory_does_not_start_however_often_it_is_tried() {
     }
     let error = stopped_by(start_again(&first, &copy, 2, &peers).await);
     assert!(matches!(error, StateError::RolledBack { .. }), "{error:?}");
-    // Its counter would exceed the original's in time.
+    // The copy's boot counter would eventually exceed the original's.
     let error = stopped_by(start_again(&first, &copy, 9, &peers).await);
     assert!(matches!(error, StateError::RolledBack { .. }), "{error:?}");
     start_again(&first, &first.rows, 5, &peers).await.expect("the original is not disturbed");
 }
 
 #[tokio::test]
-async fn remembered_addresses_are_asked_when_the_configured_ones_are_silent() {
+async fn restart_falls_back_to_stored_addresses() {
     let (first, second) = pair().await;
     let addresses = vec![(NodeId(2), second.address.clone())];
     first.state.remember_addresses(&addresses).expect("writes");
@@ -255,7 +255,7 @@ async fn remembered_addresses_are_asked_when_the_configured_ones_are_silent() {
 }
 
 #[tokio::test]
-async fn a_real_store_keeps_the_cluster() {
+async fn membership_persists_in_real_store() {
     let directory = tempfile::tempdir().expect("a directory");
     let config = ledger_shard::StoreConfig::default();
     let open = || ledger_shard::Store::open(directory.path(), None, &config).expect("opens");

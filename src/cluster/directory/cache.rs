@@ -1,6 +1,6 @@
-//! This node's copy of the cluster metadata, and its subscribers.
+//! The node's metadata cache, with notifications of new revisions.
 //!
-//! Owns the announcement of its revisions. Must never tell who may do what before that is known.
+//! Authorization fails closed: the access table is unavailable until the node knows the current mode.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -19,20 +19,20 @@ use crate::transport::forwarding_proof::MemberPass;
 /// Vaults that a node without a replica of `_system` caches.
 pub(super) const VAULTS_CACHED_MAX: NonZeroUsize = NonZeroUsize::new(65_536).expect("not zero");
 
-/// What a node that was in a closed cluster lacks until it has a copy of the metadata.
-pub const ACCESS_UNKNOWN: &str = "it does not know yet who may do what";
+/// The reason why a node is not ready while authorization may be enabled and its metadata is not loaded.
+pub const ACCESS_UNKNOWN: &str = "the authorization state is not loaded yet";
 
-/// This node's copy of the cluster metadata, and its subscribers.
+/// The node's metadata cache and its subscribers.
 pub struct DirectoryCache {
-    /// The copy.
+    /// The cached metadata.
     pub copy: Arc<Directory>,
     revision: watch::Sender<u64>,
     pub(super) pass: MemberPass,
 }
 
 impl DirectoryCache {
-    /// An empty copy; `has_replica` says whether the node has a readable replica of the metadata shard, so that the
-    /// copy will be complete. A node that gets a replica later completes its copy with [`follow`](super::follow).
+    /// Creates an empty cache. With `has_replica`, the node has a readable replica of `_system`, and the cache holds
+    /// all vaults. A node that gets a replica later completes its cache in [`follow`](super::follow).
     pub fn new(has_replica: bool) -> DirectoryCache {
         let scope =
             if has_replica { VaultScope::All } else { VaultScope::Cached(VAULTS_CACHED_MAX) };
@@ -40,8 +40,8 @@ impl DirectoryCache {
         DirectoryCache { copy: Arc::new(Directory::new(scope)), revision, pass }
     }
 
-    /// The same for a member, which proves to others that it may ask. Until there is a copy, the cluster counts as closed if
-    /// it `was_closed`.
+    /// Sets the token that authenticates requests to peers. If `was_closed`, authorization counts as enabled until
+    /// metadata is loaded.
     pub fn of_member(self, pass: MemberPass, was_closed: bool) -> DirectoryCache {
         if was_closed {
             self.copy.expect_closed();
@@ -49,13 +49,13 @@ impl DirectoryCache {
         DirectoryCache { pass, ..self }
     }
 
-    /// The same for a node that was away: see [`Directory::expect_changes`].
+    /// Marks the cache as possibly stale after a restart: see [`Directory::expect_changes`].
     pub fn of_returned(self) -> DirectoryCache {
         self.copy.expect_changes();
         self
     }
 
-    /// Who may do what. Errors: this node does not know yet, and the cluster was closed.
+    /// The access control table. Errors if authorization may be enabled and the current metadata is not loaded yet.
     pub fn access(&self) -> Result<Arc<AccessTable>, Failure> {
         match self.copy.access() {
             Some(access) if access.is_closed() => Ok(access),
@@ -64,45 +64,45 @@ impl DirectoryCache {
         }
     }
 
-    /// The revision of the copy: the height of the `_system` chain that it reflects.
+    /// The revision of the cache: the height of the `_system` chain that it reflects.
     pub fn revision(&self) -> u64 {
         *self.revision.borrow()
     }
 
-    /// The epoch of the log of `_system` that the copy is made from. It is a later one after the log lost its end.
+    /// The log epoch of `_system` that the cache reflects. Quorum recovery increases it.
     pub(super) fn log_epoch(&self) -> u64 {
         self.copy.trust_bundle().map_or(0, |bundle| bundle.system_log_epoch)
     }
 
-    /// What another node is asked for: whatever follows from this copy.
+    /// The request for all changes after the cache's revision.
     pub(super) fn known(&self) -> DirectoryRequest {
         DirectoryRequest { from_revision: self.copy.revision(), log_epoch: self.log_epoch() }
     }
 
-    /// Sees every later revision.
+    /// Subscribes to later revisions.
     pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.revision.subscribe()
     }
 
-    /// Waits until the copy reflects at least `revision`; false if the time ran out first.
+    /// Waits until the cache has reached `revision`. Returns false on timeout.
     pub async fn wait_revision(&self, revision: u64, time: Duration) -> bool {
         let mut seen = self.subscribe();
         let reached = seen.wait_for(|now| *now >= revision);
         matches!(tokio::time::timeout(time, reached).await, Ok(Ok(_)))
     }
 
-    /// True if the copy knows that the node left the cluster.
+    /// True if the metadata marks the node as removed.
     pub fn is_removed(&self, node: NodeId) -> bool {
         self.copy.node(node).is_some_and(|entity| entity.state == NodeState::Removed)
     }
 
-    /// A node's address, if the copy has it. A removed node has none, even if its successor uses the same one.
+    /// A node's address, if it is known. A removed node has none, even if its successor uses the same one.
     pub fn address(&self, node: NodeId) -> Option<String> {
         let entity = self.copy.node(node)?;
         (entity.state != NodeState::Removed).then(|| entity.address.clone())
     }
 
-    /// All nodes except removed ones, ordered by number.
+    /// All nodes except removed ones, sorted by ID.
     pub fn members(&self) -> Vec<Arc<NodeEntity>> {
         let mut nodes = self.copy.nodes();
         nodes.retain(|node| node.state != NodeState::Removed);
@@ -116,7 +116,8 @@ impl DirectoryCache {
         others.filter_map(|entity| Some((entity.id, self.address(entity.id)?))).collect()
     }
 
-    /// Number of vaults of a shard. Kept here and not read from the rows, as everybody may ask for all shards at any time.
+    /// Number of vaults of a shard. Served from the cache, because any client may request it for all shards at any
+    /// time.
     pub fn vault_count(&self, shard: ShardId) -> u64 {
         let count = self.copy.shard_vaults(shard);
         let count = count.and_then(|bytes| ShardVaultsEntity::decode(&bytes).ok());
@@ -134,7 +135,7 @@ impl DirectoryCache {
         Ok(())
     }
 
-    /// Applies all entities, including those of every vault; false if the copy is ahead of them.
+    /// Loads all entities, including those of every vault. Returns false if the cache has a newer revision.
     pub(super) fn take_all_vaults(
         &self,
         revision: u64,

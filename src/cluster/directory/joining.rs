@@ -1,7 +1,7 @@
-//! Registers nodes, and decides who may use the name of a registered node.
+//! Node registration on the leader of `_system`, including the replacement of a node that lost its disk.
 //!
-//! Owns the decision that a store is gone, so that another one with its name replaces it. Must never let two live
-//! stores have the same name, as far as this node can know.
+//! A new store may take over a registered node's name only after the old store has been unresponsive for a while. As
+//! far as the leader can tell, two live stores never share a name.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,18 +18,17 @@ use crate::cluster::feature_level::of_cluster;
 use crate::membership::{Founder, JoinRefusal, JoiningNode, gone_after};
 use crate::shards::read_index;
 
-/// Time limit for the checks before a node is registered.
+/// Timeout for the checks before a node is registered.
 const DECISION_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// Shortest time between two nodes that join.
+/// Minimum interval between two joins.
 const JOIN_INTERVAL: Duration = Duration::from_millis(1_000 / JOINS_PER_SECOND_MAX);
 
-/// Longest gap between two probes of a store that still count as continuous.
+/// Maximum gap between two probes of a store that still count as continuous.
 const PROBE_GAP_MAX: Duration = Duration::from_secs(5);
 
-/// Stores that did not answer at their addresses, probed without a gap while this node led the metadata shard. That a
-/// store sent nothing to this node says little: it may have had no reason to. Bounded by the number of registered
-/// nodes.
+/// Stores that failed continuous probes at their addresses while this node led `_system`. Probing is needed because a
+/// live store may have no reason to contact this node. Bounded by the number of registered nodes.
 #[derive(Default)]
 pub(super) struct MissingStores(BTreeMap<StoreId, Watch>);
 
@@ -39,7 +38,7 @@ struct Watch {
     last: Instant,
 }
 
-/// What the next registration needs to know about earlier ones.
+/// State that is kept between registrations.
 #[derive(Default)]
 pub(super) struct JoinMemory {
     missing: MissingStores,
@@ -47,22 +46,22 @@ pub(super) struct JoinMemory {
     added: Option<Instant>,
 }
 
-/// Whether one more node may be added: unknown peers could fill the metadata, and each node in it is a cost for every
-/// other one.
+/// Enforces the limits on cluster size and join rate. Without them, unknown peers could fill the metadata, and every
+/// node in it has a cost for all others.
 fn may_add(nodes: usize, since_last: Option<Duration>) -> Result<(), JoinRefusal> {
     if nodes >= CLUSTER_NODES_MAX {
         let detail =
-            format!("the cluster has {nodes} nodes, and no more than {CLUSTER_NODES_MAX} may join");
+            format!("the cluster has {nodes} nodes; the limit is {CLUSTER_NODES_MAX}");
         return Err(JoinRefusal::Unavailable(detail));
     }
     if since_last.is_some_and(|since| since < JOIN_INTERVAL) {
-        return Err(JoinRefusal::Unavailable("another node has just joined; ask again".to_owned()));
+        return Err(JoinRefusal::Unavailable("join rate limit exceeded; retry shortly".to_owned()));
     }
     Ok(())
 }
 
 impl MissingStores {
-    /// Records a probe, and returns for how long the store has not answered.
+    /// Records a probe, and returns how long the store has been unresponsive.
     fn probed(&mut self, store: StoreId, is_here: bool, term: u64, now: Instant) -> Duration {
         if is_here {
             self.0.remove(&store);
@@ -92,11 +91,11 @@ impl LocalDirectory {
         }
         let is_known = self.cache.copy.node_of_store(joining.node.store).is_some();
         if !is_known && !self.cache.copy.is_open() && self.peers.local().credentials.is_open() {
-            let detail = "the cluster is closed, and this node has no join secret";
+            let detail = "authorization is enabled, but the metadata leader has no join secret";
             return Err(JoinRefusal::Unproved(detail.to_owned()));
         }
         match self.cache.copy.node_of_store(joining.node.store) {
-            // The request is signed with the key that it contains. Only the registered one may cause a log entry.
+            // The request is signed with the key that it contains, so only the registered key may cause a log entry.
             Some(known) if known.public_key != joining.node.public_key => {
                 let refusal = SystemRefusal::PublicKeyChanged { node: known.id };
                 return Err(JoinRefusal::Unproved(refusal.to_string()));
@@ -123,7 +122,7 @@ impl LocalDirectory {
                 SystemRefusal::NodeRemoved { .. } => Err(JoinRefusal::Removed(refusal.to_string())),
                 other => Err(JoinRefusal::Refused(other.to_string())),
             },
-            Ok(other) => Err(JoinRefusal::Unavailable(format!("unexpected answer {other:?}"))),
+            Ok(other) => Err(JoinRefusal::Unavailable(format!("unexpected result {other:?}"))),
             Err(Refusal::NotLeader(_) | Refusal::NoReplica) => Err(self.not_leader()),
             Err(refusal) => Err(JoinRefusal::Unavailable(format!("{refusal:?}"))),
         }
@@ -142,7 +141,7 @@ impl LocalDirectory {
     ) -> Result<(), JoinRefusal> {
         if !joining.has_join_secret {
             let detail =
-                "a node needs the cluster's join secret (LEDGER_JOIN_SECRET_FILE) to come in";
+                "joining requires the cluster's join secret (LEDGER_JOIN_SECRET_FILE)";
             return Err(JoinRefusal::Unproved(detail.to_owned()));
         }
         let nodes = self.cache.copy.nodes();
@@ -172,7 +171,7 @@ impl LocalDirectory {
         may_replace(&joining.node.name, old.store_id, answering, silent)
     }
 
-    /// Waits until the copy includes everything committed before this call.
+    /// Waits until the metadata cache includes everything committed before this call.
     async fn wait_for_copy(&self) -> Result<(), JoinRefusal> {
         let shards = &self.source.shards;
         match read_index(shards, ShardId::SYSTEM, DECISION_TIME_MAX).await {
@@ -185,14 +184,14 @@ impl LocalDirectory {
         match self.cache.wait_revision(tip, DECISION_TIME_MAX).await {
             true => Ok(()),
             false => {
-                let why = "this node's copy of the directory is behind".to_owned();
+                let why = "the local metadata cache is stale".to_owned();
                 Err(JoinRefusal::Unavailable(why))
             }
         }
     }
 }
 
-/// Whether the metadata already has all of this.
+/// True if the registration would not change the metadata.
 fn is_as_known(known: &NodeEntity, joining: &Founder) -> bool {
     known.state != NodeState::Removed
         && known.name == joining.name
@@ -201,8 +200,8 @@ fn is_as_known(known: &NodeEntity, joining: &Founder) -> bool {
         && known.zone == joining.zone
 }
 
-/// Whether a store may replace the one registered under its name: the old one must not answer at its address, and must
-/// have been silent for [`gone_after`].
+/// Checks that a store may replace the one registered under its name: the old store must not respond at its address,
+/// and must have been unresponsive for [`gone_after`].
 fn may_replace(
     name: &str,
     old: StoreId,
@@ -210,15 +209,15 @@ fn may_replace(
     silent: Duration,
 ) -> Result<(), JoinRefusal> {
     if answering == Some(old) {
-        let detail = format!("the name {name} belongs to another store, which is alive: {old}");
+        let detail = format!("node name {name} is in use by store {old}, which is alive");
         return Err(JoinRefusal::NameTaken(detail));
     }
     let needed = gone_after();
     if silent < needed {
         let seconds = needed.as_secs();
         return Err(JoinRefusal::Unavailable(format!(
-            "the name {name} belongs to another store, {old}, that may have been alive in the last \
-             {seconds} s; once it was silent for that long, this one takes its place"
+            "node name {name} is in use by store {old}, which may have been alive in the last {seconds} s; this node \
+             replaces it once it has been unresponsive for that long"
         )));
     }
     Ok(())
@@ -229,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_is_missing_only_while_it_is_looked_for_in_vain_without_a_pause() {
+    fn store_counts_as_missing_only_while_probed_continuously() {
         let (store, start) = (StoreId([1; 16]), Instant::now());
         let mut missing = MissingStores::default();
         let mut probe = |seconds, is_here, term| {
@@ -242,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_join_one_after_the_other_and_not_without_end() {
+    fn join_is_limited_by_rate_and_cluster_size() {
         assert_eq!(may_add(CLUSTER_NODES_MAX - 1, None), Ok(()));
         assert_eq!(may_add(3, Some(JOIN_INTERVAL)), Ok(()));
         for refused in [may_add(CLUSTER_NODES_MAX, None), may_add(3, Some(JOIN_INTERVAL / 2))] {
@@ -251,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_changes_hands_once_its_store_is_silent_and_answers_nowhere() {
+    fn name_is_reassigned_only_after_old_store_is_unresponsive() {
         let (old, other) = (StoreId([1; 16]), StoreId([2; 16]));
         let may = |answering, silent| may_replace("c", old, answering, silent);
         let needed = gone_after();

@@ -1,8 +1,8 @@
-//! Notices that this node's replica of `_system` has left its shard.
+//! Detects that the local replica of `_system` was removed from its shard.
 //!
-//! The leader that removes a voter does not tell it: such a replica stands still for ever, and with it the copy that is
-//! made from it. Owns the question to other nodes. Must never decide more than where the copy comes from: what another node
-//! says of `_system` is only that node's claim.
+//! A Raft leader does not notify a voter that it removes, so the replica, and the cache that follows it, would stay
+//! stale forever. A leaderless replica therefore asks peers whether it is still a member. A peer's response is
+//! unverified, so it only decides where the cache gets its updates.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -17,13 +17,13 @@ use tracing::info;
 use super::{DirectoryCache, LocalSource, POLL_INTERVAL, connect};
 use crate::transport::forwarding_proof::MemberPass;
 
-/// Others are asked after this time without a leader: longer than an election takes.
+/// Peers are asked after this long without a leader, which is longer than an election takes.
 const LEADERLESS_TIME: Duration = Duration::from_secs(5);
-/// Time limit for what another node has newer than this one.
+/// Timeout for a peer to send newer metadata.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 
 impl DirectoryCache {
-    /// Waits until this copy is no longer made from a local replica.
+    /// Waits until the cache no longer follows a local replica.
     pub(super) async fn replica_left(&self) {
         while self.copy.holds_all_vaults() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -31,15 +31,15 @@ impl DirectoryCache {
     }
 }
 
-/// True if the replica has a leader, as far as it knows. One that has seen its own removal in the log keeps the last one
-/// for ever.
+/// True if the replica knows a leader and is a member. A replica that applied its own removal keeps its last leader
+/// forever, so the leader alone is not enough.
 pub(super) fn is_attached(status: &ReplicaStatus) -> bool {
     let members = &status.conf_state;
     let is_member = members.voters.iter().chain(&members.learners).chain(&members.voters_outgoing);
     status.leader.is_some() && is_member.into_iter().any(|id| *id == status.replica_id.0)
 }
 
-/// Returns once the local replica is destroyed, or another node no longer counts it.
+/// Returns once the local replica is destroyed, or a peer reports that it is no longer a member.
 pub(super) async fn left_behind(cache: &DirectoryCache, local: &LocalSource) {
     let mut leader_seen = Instant::now();
     loop {
@@ -54,7 +54,7 @@ pub(super) async fn left_behind(cache: &DirectoryCache, local: &LocalSource) {
         for node in cache.members() {
             let asking = has_left(&node.address, cache.known(), status.replica_id, &cache.pass);
             if let Ok(Ok(true)) = timeout(ANSWER_TIME_MAX, asking).await {
-                info!(node = node.id.0, "this node has no vote in the directory any more");
+                info!(node = node.id.0, "local _system replica was removed; following metadata from peers");
                 return;
             }
         }
@@ -62,7 +62,7 @@ pub(super) async fn left_behind(cache: &DirectoryCache, local: &LocalSource) {
     }
 }
 
-/// True if a node has newer metadata than what is `known`, in which `_system` does not have the replica.
+/// True if a peer has metadata newer than `known` in which `_system` does not include the replica.
 async fn has_left(
     address: &str,
     known: DirectoryRequest,
@@ -73,7 +73,7 @@ async fn has_left(
     let mut deltas = client.directory(known).await?.into_inner();
     let key = shard_key(ShardId::SYSTEM);
     while let Some(delta) = deltas.message().await? {
-        // Each change of the voters changes this entity, so the first newer one tells.
+        // Every change of the voters rewrites this entity.
         if let Some(entry) = delta.entries.iter().find(|entry| entry.key == key.as_bytes()) {
             let system = ShardEntity::decode(&entry.value)?;
             let is_in = system.replicas.iter().any(|one| one.replica_id == replica_id);

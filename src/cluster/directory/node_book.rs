@@ -1,9 +1,11 @@
-//! Who the nodes are and where, for connections between them; asks members about peers that this node does not know.
+//! The address book for peer connections, and the lookup of unknown peers.
 //!
-//! A node that was offline may now be led by one that joined meanwhile, and must answer it. Owns which source counts:
-//! the genesis, the metadata, or what members said since. Must never let a copy of the metadata give a founder another
-//! key: whoever made it could speak for that node. Nor accept an unknown peer's own claim about its address: anyone who
-//! reaches the port could redirect this node.
+//! Addresses and keys come from the genesis, the metadata, and what members have reported since. The genesis always
+//! wins for an initial member's key, so that forged metadata cannot impersonate that node.
+//!
+//! A node that was offline may be led by one that joined meanwhile, and must be able to respond to it. It asks other
+//! members about such a peer, and never trusts the peer's own claim about its address: anyone who can reach the port
+//! could otherwise redirect this node.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -29,7 +31,8 @@ pub struct NodeBook {
 }
 
 impl NodeBook {
-    /// Falls back from the copy to the founders, and adds the registry's newer information.
+    /// Creates an address book that falls back from the cache to the initial members, and adds the registry's newer
+    /// entries.
     pub fn new(
         cache: Arc<DirectoryCache>,
         founders: FounderBook,
@@ -38,7 +41,7 @@ impl NodeBook {
         NodeBook { cache, founders, registry }
     }
 
-    /// The node's metadata: from this copy, or from members that learned of it first.
+    /// The node's metadata, from the cache or from members that learned of the node first.
     fn entity(&self, node: NodeId) -> Option<Arc<NodeEntity>> {
         self.cache.copy.node(node).or_else(|| self.registry.unknown_peer(node))
     }
@@ -57,7 +60,7 @@ impl AddressBook for NodeBook {
 
     fn membership(&self, node: NodeId) -> Membership {
         let entity = self.entity(node);
-        // A node never gets another store or key, so for founders a copy cannot say anything else than the genesis.
+        // A node's store and key never change, so for initial members the genesis overrides the cache.
         let store = match (self.founders.membership(node), &entity) {
             (Membership::Member(store), _) => store,
             (_, Some(entity)) => entity.store_id,
@@ -76,7 +79,7 @@ impl AddressBook for NodeBook {
 }
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
-/// Members to ask about one unknown peer.
+/// Maximum number of members to ask about one unknown peer.
 const ASKED_MAX: usize = 8;
 
 /// Asks about unknown peers as they appear, one after the other, for as long as the node runs. `first_addresses` are
@@ -96,13 +99,13 @@ pub async fn resolve_unknown_peers(
             for address in addresses.iter().take(ASKED_MAX) {
                 match timeout(ANSWER_TIME_MAX, ask(address, node, &cache.pass)).await {
                     Ok(Ok(Some(entity))) => {
-                        info!(node = node.0, address = entity.address, "heard of a new node");
+                        info!(node = node.0, address = entity.address, "discovered new node");
                         registry.learn(entity);
                         break;
                     }
                     Ok(Ok(None)) => {}
-                    Ok(Err(error)) => debug!(address, %error, "a new node cannot be looked up"),
-                    Err(_) => debug!(address, "no answer about a new node in time"),
+                    Ok(Err(error)) => debug!(address, %error, "failed to look up unknown node on peer"),
+                    Err(_) => debug!(address, "lookup of unknown node timed out"),
                 }
             }
         }
@@ -132,7 +135,7 @@ mod tests {
     use crate::membership::{Founder, GenesisPromise};
 
     #[test]
-    fn no_copy_gives_a_founder_another_key() {
+    fn metadata_cannot_override_key_of_initial_member() {
         let founder = Founder {
             name: "a".to_owned(),
             store: StoreId([1; 16]),

@@ -1,8 +1,8 @@
-//! Follows the metadata from other nodes, while this node has no replica of it.
+//! Follows the metadata from a peer, on nodes without a replica of `_system`.
 //!
-//! Owns whom this node follows, and the comparison with other nodes: the one that it follows may keep news back, or claim
-//! a revision that `_system` never had, after which no true one would count. Must never take the word of one node against
-//! two, nor for the loss of a majority that is there.
+//! The peer is not trusted. It may withhold updates, or forge a revision so high that all real ones would be ignored.
+//! The cache is therefore compared with other peers periodically, and two peers outweigh one. A peer's claim of a
+//! quorum recovery is rejected while a quorum is still in the current log epoch.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -27,31 +27,31 @@ use crate::cluster::majority::{VoterSets, do_enough_agree};
 use crate::membership::PeerRegistry;
 use crate::transport::forwarding_proof::MemberPass;
 
-/// Time between two comparisons with other nodes.
+/// Interval between comparisons with other peers.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
-/// A sound node may be behind another one for so long: an election in `_system` takes less.
+/// Maximum lag of a healthy node behind another. An election in `_system` takes less.
 const LAG_TIME_MAX: Duration = Duration::from_secs(3);
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
-/// Nodes that are asked beside those that this copy names as replicas of `_system`.
+/// Maximum number of peers that are asked in addition to the cached replicas of `_system`.
 const OTHERS_ASKED_MAX: usize = 8;
-/// So many nodes must lack a revision before it counts as made up: one may be cut off, or lie.
+/// Number of peers that must lack a revision before it counts as forged. A single one may be partitioned or dishonest.
 const LACKING_MIN: usize = 2;
-/// Most bytes of one revision. A node that sends more is not followed.
+/// Maximum size of one revision in bytes. A peer that sends more is dropped.
 const REVISION_BYTES_MAX: usize = 1 << 30;
 
-/// What other nodes show about this copy.
+/// A problem with the cache that a comparison with other peers revealed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Finding {
-    /// This node has had a later revision for a while.
+    /// The peer at this address has had a later revision for a while.
     KeptBack(String),
-    /// Nobody else has the copy's revision.
+    /// Other peers do not have the cache's revision, so it was forged.
     MadeUp,
 }
 
 /// Revisions at the beginning and at the end of a comparison.
 type Revisions = (u64, u64);
 
-/// What follows from the revisions of this copy and of other nodes.
+/// Compares the cache's revisions with those of other peers.
 fn compare(copy: Revisions, others: &[(String, Revisions)]) -> Option<Finding> {
     let lacking = others.iter().filter(|(_, (_, last))| *last < copy.0).count();
     if lacking >= LACKING_MIN {
@@ -70,23 +70,23 @@ pub(super) async fn follow_remote(
     let mut distrusted: BTreeSet<String> = BTreeSet::new();
     let (mut sender, mut next): (Option<String>, Option<String>) = (None, None);
     let mut attempt = 0_usize;
-    // Nodes that have an earlier log than this copy.
+    // Peers that have an earlier log epoch than the cache.
     let mut earlier: BTreeSet<String> = BTreeSet::new();
     loop {
         let members = cache.members();
         let mut addresses: Vec<&String> = members.iter().map(|node| &node.address).collect();
         addresses.extend(&first_addresses);
-        // While this node was away, others may have got new addresses. They believe only proofs for those.
+        // Peers may have changed addresses while this node was down, and accept only tokens for their new ones.
         let reported = registry.new_addresses();
         addresses.extend(&reported);
-        // One that was wrong is better than none.
+        // A distrusted peer is better than none.
         let is_trusted = |address: &&String| !distrusted.contains(*address);
         if addresses.iter().any(is_trusted) {
             addresses.retain(is_trusted);
         }
         assert!(
             !addresses.is_empty(),
-            "a cluster has founders, whose addresses are never forgotten"
+            "the addresses of the initial members are always known"
         );
         let address = next.take().unwrap_or_else(|| addresses[attempt % addresses.len()].clone());
         attempt += 1;
@@ -94,16 +94,16 @@ pub(super) async fn follow_remote(
             followed = follow_one(&cache, &address, &mut sender) => {
                 let mut has_earlier_log = false;
                 if let Err(error) = followed {
-                    debug!(address, %error, "the directory cannot be followed here");
+                    debug!(address, %error, "failed to follow metadata from peer");
                     has_earlier_log = error.is::<EarlierLog>();
                 }
                 match has_earlier_log {
                     true => earlier.insert(address.clone()),
                     false => earlier.remove(&address),
                 };
-                // As with revisions, one of them may be cut off, or lie.
+                // As with revisions, a single peer may be partitioned or dishonest.
                 if earlier.len() >= LACKING_MIN {
-                    warn!(?sender, "others have an earlier log of _system; following them");
+                    warn!(?sender, "several peers have an earlier log epoch of _system; reloading metadata from them");
                     cache.copy.retract();
                     earlier.clear();
                 }
@@ -115,7 +115,7 @@ pub(super) async fn follow_remote(
             Some(Finding::KeptBack(other)) => next = Some(other),
             Some(Finding::MadeUp) => {
                 let revision = cache.revision();
-                warn!(revision, ?sender, "this revision of _system was made up; following others");
+                warn!(revision, ?sender, "metadata revision is unknown to peers; distrusting its sender");
                 cache.copy.retract();
                 distrusted.extend(sender.take());
             }
@@ -125,7 +125,7 @@ pub(super) async fn follow_remote(
     }
 }
 
-/// Compares this copy with other nodes from time to time, until they show that something is wrong with it.
+/// Compares the cache with other peers periodically, and returns once they reveal a problem.
 async fn doubt(
     cache: &DirectoryCache,
     first_addresses: &[String],
@@ -137,7 +137,7 @@ async fn doubt(
         let replicas = system.iter().flat_map(|system| &system.replicas);
         let mut asked: BTreeSet<String> =
             replicas.filter_map(|replica| cache.address(replica.node)).collect();
-        // A copy that is made up may name made-up nodes.
+        // Forged metadata may list forged nodes, so also ask the addresses that were known at startup.
         let mut others = first_addresses.to_vec();
         others.shuffle(&mut rand::rng());
         asked.extend(others.into_iter().take(OTHERS_ASKED_MAX));
@@ -158,7 +158,7 @@ async fn doubt(
     }
 }
 
-/// The revisions of those nodes that answer: the ones with a replica of `_system`.
+/// The revisions of the peers that respond, which are those with a replica of `_system`.
 async fn revisions(asked: BTreeSet<String>, pass: &MemberPass) -> Vec<(String, u64)> {
     let mut answers = JoinSet::new();
     for address in asked {
@@ -173,7 +173,7 @@ async fn revisions(asked: BTreeSet<String>, pass: &MemberPass) -> Vec<(String, u
     answers.join_all().await.into_iter().flatten().collect()
 }
 
-/// Follows one node until the stream ends or fails. Notes in `sender` who sent this copy's newest content.
+/// Follows one peer until the stream ends or fails. Sets `sender` to its address whenever the cache accepts a revision.
 async fn follow_one(
     cache: &DirectoryCache,
     address: &str,
@@ -184,8 +184,8 @@ async fn follow_one(
     let (mut was_behind, mut is_all_due) = (false, false);
     while let Some(Revision { number, is_full, changes }) = next_revision(&mut deltas).await? {
         if std::mem::take(&mut is_all_due) && !is_full {
-            // It would be asked again and again without a pause.
-            return Err("it was asked for everything and sends a part".into());
+            // Fail, or the full metadata would be requested again in a tight loop.
+            return Err("peer sent a delta instead of the requested full metadata".into());
         }
         let have = cache.copy.revision();
         let offered = (number, log_epoch_of(&changes));
@@ -195,7 +195,7 @@ async fn follow_one(
                 was_behind = true;
                 continue;
             }
-            // If `_system` lost its majority, its later revisions do not follow from those that this copy has.
+            // After a quorum recovery of `_system`, later revisions do not extend the cached ones.
             step if step == Step::AskForAll || was_behind && !is_full => {
                 let everything = DirectoryRequest { from_revision: 0, log_epoch: 0 };
                 deltas = client.directory(everything).await?.into_inner();
@@ -203,10 +203,10 @@ async fn follow_one(
                 continue;
             }
             Step::Begin if does_log_go_on(cache).await => {
-                return Err("most voters of _system go on with the log that is known here".into());
+                return Err("a quorum of _system is still in the current log epoch".into());
             }
             Step::Begin => {
-                info!(from = have, to = number, "following what is left of _system");
+                info!(from = have, to = number, "_system has a new log epoch; reloading metadata");
                 cache.copy.retract();
             }
             _ => {}
@@ -216,7 +216,7 @@ async fn follow_one(
         } else if number - have == 1 {
             cache.take(have, number, changes)?;
         } else {
-            return Err("a revision is missing".into());
+            return Err("metadata stream skipped a revision".into());
         }
         *sender = Some(address.to_owned());
         cache.copy.settle();
@@ -224,11 +224,11 @@ async fn follow_one(
     Ok(())
 }
 
-/// True if most voters of `_system` that this copy names have the log that it is made from. Then no majority is lost,
-/// whatever a single node says.
+/// True if a quorum of the cached voters of `_system` is still in the cache's log epoch. That disproves a single peer's
+/// claim of a quorum recovery.
 async fn does_log_go_on(cache: &DirectoryCache) -> bool {
     let DirectoryRequest { from_revision, log_epoch } = cache.known();
-    // They have the copy's last revision, so they answer at once.
+    // Request the cache's last revision, which the voters already have, so that they respond immediately.
     let from_revision = from_revision.saturating_sub(1);
     let system = cache.copy.shard(ShardId::SYSTEM);
     let Some(voters) = system.map(|system| VoterSets::of(&system)) else { return false };
@@ -243,7 +243,7 @@ async fn does_log_go_on(cache: &DirectoryCache) -> bool {
     do_enough_agree(answers, |nodes| voters.has_majority_in_one(nodes)).await
 }
 
-/// True if a node has a replica of `_system` with this log.
+/// True if the peer has a replica of `_system` in this log epoch.
 async fn has_log(
     address: &str,
     (from_revision, log_epoch): (u64, u64),
@@ -253,28 +253,29 @@ async fn has_log(
     let request = DirectoryRequest { from_revision, log_epoch };
     let mut deltas = client.directory(request).await?.into_inner();
     let first = next_revision(&mut deltas).await?;
-    // A node with another log sends everything, and so the epoch.
+    // A peer in another log epoch sends the full metadata, which includes its epoch.
     Ok(first.is_some_and(|first| log_epoch_of(&first.changes).unwrap_or(log_epoch) == log_epoch))
 }
 
-/// What to do with a revision that another node offers.
+/// What to do with a revision that a peer sends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     Take,
-    /// The node is behind this copy, and may catch up.
+    /// The peer is behind the cache and may catch up.
     Wait,
-    /// It is of a later log of `_system`, and not the whole content.
+    /// The revision is a delta from a later log epoch, so request the full metadata.
     AskForAll,
-    /// The same with the whole content: it replaces this copy, even if that has a higher revision.
+    /// The revision is the full metadata of a later log epoch. It replaces the cache, even if that has a higher
+    /// revision.
     Begin,
-    /// It is of an earlier log.
+    /// The revision is from an earlier log epoch.
     Refuse,
 }
 
-/// Compares a revision with that of this copy, each with the epoch of its log, if that is known. The log gets a later
-/// epoch if it lost its end together with most voters: revisions that this copy has may have come to nothing.
+/// Compares an offered revision with the cache's, each with its log epoch if known. Quorum recovery starts a new log
+/// epoch and may discard revisions that the cache already has.
 fn next_step((have, own): (u64, u64), (number, log): (u64, Option<u64>), is_full: bool) -> Step {
-    // A copy without a revision claims nothing.
+    // An empty or retracted cache accepts any log epoch.
     let log = log.filter(|_| have > 0).unwrap_or(own);
     match log.cmp(&own) {
         Ordering::Greater if is_full => Step::Begin,
@@ -285,19 +286,19 @@ fn next_step((have, own): (u64, u64), (number, log): (u64, Option<u64>), is_full
     }
 }
 
-/// The node's replica of `_system` is of a log that this copy has seen the end of.
+/// The peer's replica of `_system` is in a log epoch that has already ended.
 #[derive(Debug, Error)]
-#[error("its log of _system is an earlier one")]
+#[error("peer has an earlier log epoch of _system")]
 struct EarlierLog;
 
-/// The epoch of the log of `_system` that these changes name; `None` if they do not.
+/// The log epoch of `_system` in the newest trust bundle among these changes; `None` if there is none.
 fn log_epoch_of(changes: &[EntityChange]) -> Option<u64> {
     let bundles = changes.iter().filter(|change| change.key.starts_with("bundle/"));
     let bundles = bundles.filter_map(|one| TrustBundle::decode(one.value.as_deref()?).ok());
     bundles.max_by_key(|bundle| bundle.sequence).map(|bundle| bundle.system_log_epoch)
 }
 
-/// What another node has at one revision, or what changed with it.
+/// The full metadata at one revision, or the delta that leads to it.
 struct Revision {
     number: u64,
     is_full: bool,
@@ -311,7 +312,7 @@ async fn next_revision(
     let (mut changes, mut is_full, mut bytes) = (Vec::new(), false, 0);
     while let Some(delta) = deltas.message().await? {
         if delta.checksum.is_some_and(|reported| reported != delta_checksum(&delta)) {
-            return Err("the directory changed on its way here".into());
+            return Err("metadata delta checksum mismatch".into());
         }
         is_full |= delta.full;
         for entry in delta.entries {
@@ -321,7 +322,7 @@ async fn next_revision(
             changes.push(EntityChange { key, value });
         }
         if bytes > REVISION_BYTES_MAX {
-            return Err("it sends without end".into());
+            return Err("metadata revision exceeds the size limit".into());
         }
         if delta.complete {
             return Ok(Some(Revision { number: delta.revision, is_full, changes }));
@@ -344,14 +345,14 @@ mod tests {
     use crate::transport::test_nodes::{PATIENCE, TestNode, pair};
 
     #[test]
-    fn a_later_log_replaces_this_copy_even_if_it_is_shorter() {
+    fn later_log_epoch_replaces_cache_even_at_lower_revision() {
         let own = (100, 7);
         assert_eq!(next_step(own, (97, Some(9)), false), Step::AskForAll);
         assert_eq!(next_step(own, (97, Some(9)), true), Step::Begin);
         assert_eq!(next_step(own, (103, Some(9)), true), Step::Begin);
         assert_eq!(next_step(own, (101, Some(3)), true), Step::Refuse);
         assert_eq!(next_step((0, 7), (97, Some(3)), true), Step::Take, "the copy was retracted");
-        // In one log the higher revision counts.
+        // Within one log epoch, the higher revision wins.
         for log in [None, Some(7)] {
             assert_eq!(next_step(own, (99, log), true), Step::Wait);
             assert_eq!(next_step(own, (100, log), false), Step::Wait);
@@ -366,13 +367,13 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_trust_bundle_names_the_log() {
+    fn log_epoch_comes_from_newest_trust_bundle() {
         let link = EntityChange { key: bundle_link_key(11), value: Some(Vec::new()) };
         assert_eq!(log_epoch_of(std::slice::from_ref(&link)), None);
         assert_eq!(log_epoch_of(&[bundle(10, 8), link, bundle(9, 0)]), Some(8));
     }
 
-    /// A copy of revision 5 in log 7, in which node 2 is the only voter of `_system`.
+    /// A cache at revision 5 in log epoch 7, in which node 2 is the only voter of `_system`.
     fn copy(voter: &TestNode) -> DirectoryCache {
         let node = NodeEntity { address: voter.address.clone(), ..node_entity(2) };
         let replica = ShardReplica::founding(node.id, ReplicaId(2));
@@ -387,7 +388,7 @@ mod tests {
         cache
     }
 
-    /// Follows a node until it has nothing more to say.
+    /// Follows a node until its stream ends.
     async fn follow(cache: &DirectoryCache, node: &TestNode) -> Result<(), String> {
         let mut sender = None;
         let following = follow_one(cache, &node.address, &mut sender);
@@ -396,23 +397,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_sends_parts_of_a_later_log_only_is_left() {
+    async fn follow_drops_peer_that_sends_only_deltas_of_later_epoch() {
         let (liar, voter) = pair().await;
         let cache = copy(&voter);
         liar.directory.tell(deltas(6, vec![bundle(2, 9)], false));
         let said = follow(&cache, &liar).await.unwrap_err();
-        assert!(said.contains("sends a part"), "{said}");
+        assert!(said.contains("sent a delta"), "{said}");
         assert_eq!(cache.copy.revision(), 5);
     }
 
     #[tokio::test]
-    async fn a_later_log_counts_only_if_most_voters_have_left_the_earlier_one() {
+    async fn follow_accepts_later_epoch_only_after_quorum_left_current_one() {
         let (other, voter) = pair().await;
         let cache = copy(&voter);
         other.directory.tell(deltas(3, vec![bundle(2, 9)], true));
         voter.directory.tell(deltas(5, Vec::new(), false));
         let said = follow(&cache, &other).await.unwrap_err();
-        assert!(said.contains("go on with the log"), "{said}");
+        assert!(said.contains("still in the current log epoch"), "{said}");
         assert_eq!((cache.copy.revision(), cache.log_epoch()), (5, 7));
         voter.directory.tell(deltas(3, vec![bundle(2, 9)], true));
         assert_eq!(follow(&cache, &other).await, Ok(()));
@@ -420,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_that_two_others_never_reach_was_made_up() {
+    fn compare_detects_forged_and_withheld_revisions() {
         let compared = |copy, others: &[(&str, Revisions)]| {
             let others =
                 others.iter().map(|(address, revisions)| ((*address).to_owned(), *revisions));

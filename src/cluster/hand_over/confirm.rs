@@ -1,7 +1,6 @@
-//! Confirmations: each node of both shards reports which state of the released vaults it has on disk.
+//! The confirmation phase of a vault move: every node of both shards reports the durable state of the released vaults.
 //!
-//! Owns the question and the answer. Must never confirm rows that a crash could take back: the next owner adopts them
-//! where they are.
+//! The target shard adopts the rows in place, so a node confirms only rows that would survive a crash.
 
 use std::time::{Duration, Instant};
 
@@ -18,17 +17,17 @@ use tonic::Request;
 use crate::cluster::ClusterAccess;
 use crate::shards::{persist, read_index};
 
-/// Pause before a shard is asked again that has no leader yet, because it was hibernated.
+/// Delay between retries on a shard that has no leader yet because it was hibernated.
 const LEADER_PAUSE: Duration = Duration::from_millis(5);
 pub(super) const CONFIRM_TIME_MAX: Duration = Duration::from_millis(500);
 const VAULTS_MAX: usize = ledger_shard::system::hand_over::HAND_OVER_VAULTS_MAX;
 
-/// What nodes are asked about vaults.
+/// The kind of confirmation request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Question<'a> {
-    /// Could each of them be confirmed if it were released? The answer names none.
+    /// A rehearsal: checks that each vault could be confirmed once released. The response lists no vaults.
     Ready(&'a [VaultRef]),
-    /// Which state of each of them was released?
+    /// Requests the state in which each vault was released.
     Released(&'a [MovingVault]),
 }
 
@@ -48,15 +47,15 @@ impl Question<'_> {
     }
 }
 
-/// What all nodes have of the vaults that they were asked about.
+/// The vault states on which all nodes agree.
 #[derive(Debug)]
 pub(super) struct Confirmation {
     pub(super) released: Vec<ReleasedVault>,
-    /// Approximate bytes of all vaults on the node that has most. Only a rehearsal measures them.
+    /// Approximate total size of the vaults in bytes, on the node where it is largest. Measured only in a rehearsal.
     pub(super) bytes: u64,
 }
 
-/// Asks every node with a replica of the source. Returns what all of them have, if they agree; else the reason.
+/// Queries every node with a replica of the source shard. Errors unless all of them respond and agree.
 pub(super) async fn confirm_everywhere(
     access: &ClusterAccess,
     (source, target): (ShardId, ShardId),
@@ -64,7 +63,7 @@ pub(super) async fn confirm_everywhere(
     time_max: Duration,
 ) -> Result<Confirmation, String> {
     let shard = access.directory.copy.shard(source);
-    let shard = shard.ok_or_else(|| format!("shard {source} is gone"))?;
+    let shard = shard.ok_or_else(|| format!("shard {source} no longer exists"))?;
     let request = ConfirmReleaseRequest {
         cluster_id: access.identity.cluster.0.to_vec(),
         store_id: access.identity.store.0.to_vec(),
@@ -78,7 +77,7 @@ pub(super) async fn confirm_everywhere(
         let (access, node, request) = (access.clone(), replica.node, request.clone());
         answers.spawn(async move {
             let answer = tokio::time::timeout(time_max, ask(&access, node, request)).await;
-            let answer = answer.unwrap_or_else(|_| Err("it did not answer in time".to_owned()));
+            let answer = answer.unwrap_or_else(|_| Err("request timed out".to_owned()));
             answer.map_err(|problem| format!("node {node} did not confirm: {problem}"))
         });
     }
@@ -87,7 +86,7 @@ pub(super) async fn confirm_everywhere(
         let answer = answer.map_err(|error| error.to_string())??;
         match &mut agreed {
             Some(before) if before.released != answer.released => {
-                return Err("its replicas have different states of a vault".to_owned());
+                return Err("the replicas disagree on the state of a vault".to_owned());
             }
             Some(before) => before.bytes = before.bytes.max(answer.bytes),
             None => agreed = Some(answer),
@@ -105,7 +104,7 @@ async fn ask(
     let answer = if node == access.identity.node {
         answer(access, request).await
     } else {
-        let channel = access.channel_to(node).ok_or("it has no address")?;
+        let channel = access.channel_to(node).ok_or("its address is unknown")?;
         let mut request = Request::new(request);
         request.set_timeout(CONFIRM_TIME_MAX);
         let answer = CommandsClient::new(channel).confirm_release(request).await;
@@ -114,7 +113,7 @@ async fn ask(
     match answer {
         ConfirmReleaseResponse { problem, .. } if !problem.is_empty() => Err(problem),
         ConfirmReleaseResponse { vaults: released, .. } if released.len() != expected => {
-            Err("it confirmed other vaults".to_owned())
+            Err("the response has the wrong number of vaults".to_owned())
         }
         ConfirmReleaseResponse { vaults: released, bytes, .. } => {
             Ok(Confirmation { released, bytes })
@@ -122,7 +121,7 @@ async fn ask(
     }
 }
 
-/// Answers the leader of `_system`.
+/// Handles a `ConfirmRelease` request from the leader of `_system`.
 pub(crate) async fn answer(
     access: &ClusterAccess,
     request: ConfirmReleaseRequest,
@@ -137,7 +136,7 @@ pub(crate) async fn answer(
     ConfirmReleaseResponse { problem: String::new(), vaults, bytes: bytes.sum() }
 }
 
-/// What this node has of the vaults, once both shards have applied what is committed and the rows are durable.
+/// The local state of the vaults, once both shards have applied everything committed and the rows are durable.
 async fn released_here(
     access: &ClusterAccess,
     request: &ConfirmReleaseRequest,
@@ -145,10 +144,10 @@ async fn released_here(
     #[cfg(feature = "failpoints")]
     fail::fail_point!("handover::confirm", |_| Err("at a fail point".to_owned()));
     if !access.knows(&request.cluster_id, &request.store_id) {
-        return Err("the asking node is unknown here".to_owned());
+        return Err("the requesting node is not a known member".to_owned());
     }
     if request.vaults.len() > VAULTS_MAX {
-        return Err(format!("it can confirm {VAULTS_MAX} vaults at most"));
+        return Err(format!("too many vaults; the limit is {VAULTS_MAX}"));
     }
     #[cfg(feature = "failpoints")]
     if !request.is_rehearsal {
@@ -178,24 +177,24 @@ async fn released_here(
             log_root: row.log_root.0.to_vec(),
         });
     }
-    // The log is synced with everything that was written before it, these rows included.
+    // Syncing the log also makes all earlier writes durable, including these rows.
     match persist(&access.shards, Vec::new()).await {
         true => Ok(released),
-        false => Err("the node stops".to_owned()),
+        false => Err("the node is shutting down".to_owned()),
     }
 }
 
-/// Why a vault could not be handed over as it is here.
+/// Why the vault cannot be moved in its local state, if it cannot.
 fn obstacle(row: &VaultRow, source: ShardId) -> Option<&'static str> {
-    // One that was released and never adopted has no other way to get an owner.
+    // A vault that was released but never adopted may move, because it has no other way to get an owner.
     if row.owner != source {
-        return Some("has another owner there");
+        return Some("is owned by a different shard");
     }
-    // A restore sends the blocks to the shard with which it began.
+    // A restore sends all blocks to the shard on which it started.
     row.status.is_closed().then_some("is being restored")
 }
 
-/// Wakes the shard here if necessary, and waits until it has applied what was committed before.
+/// Wakes the local replica if necessary, and waits until it has applied everything committed before this call.
 pub(in crate::cluster) async fn catch_up(
     access: &ClusterAccess,
     shard: ShardId,
@@ -203,7 +202,7 @@ pub(in crate::cluster) async fn catch_up(
     let started = Instant::now();
     loop {
         let Some(status) = access.shards.status(shard) else {
-            return Err(format!("it has no replica of shard {shard}"));
+            return Err(format!("no local replica of shard {shard}"));
         };
         if status.is_hibernated {
             access.shards.wake(shard);
@@ -214,7 +213,7 @@ pub(in crate::cluster) async fn catch_up(
             Err(Refusal::NotLeader(_) | Refusal::Busy) if !remaining.is_zero() => {
                 tokio::time::sleep(LEADER_PAUSE).await;
             }
-            Err(refusal) => return Err(format!("shard {shard} is behind there: {refusal:?}")),
+            Err(refusal) => return Err(format!("the replica of shard {shard} failed to catch up: {refusal:?}")),
         }
     }
 }
@@ -227,7 +226,7 @@ mod tests {
     use crate::cluster::test_entities::vault_row;
 
     #[test]
-    fn a_vault_that_is_restored_or_of_another_shard_stays() {
+    fn move_is_blocked_by_restore_or_other_owner() {
         let row = vault_row(1, 1);
         assert_eq!(obstacle(&row, ShardId(1)), None);
         assert!(obstacle(&row, ShardId(2)).is_some());

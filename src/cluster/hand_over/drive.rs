@@ -1,7 +1,8 @@
-//! The steps of one hand-over: release, confirm, decide, adopt, end.
+//! Drives one vault move through its steps: release, confirm, decide, adopt, end.
 //!
-//! Owns their order. Each step answers a repetition like the first time, so a task may begin at any of them. Must never
-//! let a shard adopt a vault before the directory has decided, nor decide for the target before every node has confirmed.
+//! The protocol is a two-phase commit with `_system` as the replicated coordinator. `_system` decides for the target
+//! only after every node has confirmed the release, and no shard adopts a vault before that decision. Every step is
+//! idempotent, so a task can resume at any of them.
 
 use std::time::{Duration, Instant};
 
@@ -23,15 +24,15 @@ use crate::cluster::ClusterAccess;
 use crate::cluster::commands::{propose_anywhere, propose_system};
 use crate::cluster::described::{VaultStep, are_taken};
 
-/// Time limit for releasing the vaults. Then the source keeps them.
+/// Timeout for releasing the vaults, after which the source keeps them.
 const RELEASE_TIME_MAX: Duration = Duration::from_secs(2);
-/// Time until the voters are asked what they have adopted, even if a vault is left. A damaged one may never be adopted.
+/// Timeout for proposing adoptions, after which the voters are queried anyway. A corrupt vault may never be adopted.
 const ADOPT_TIME_MAX: Duration = Duration::from_secs(2);
-/// First pause before a refused step is repeated; it doubles up to [`PAUSE_MAX`].
+/// Initial retry backoff of a step; it doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Lets a test stop or kill the driver at a step, and nothing else on its thread.
+/// A fail point that lets a test pause or kill the driver at a step, without blocking other tasks on its thread.
 macro_rules! step {
     ($name:literal) => {
         #[cfg(feature = "failpoints")]
@@ -39,7 +40,7 @@ macro_rules! step {
     };
 }
 
-/// Takes a recorded hand-over to its end, or as far as this node leads `_system`.
+/// Drives a recorded move until it completes or this node stops leading `_system`.
 pub(super) async fn drive(access: ClusterAccess, record: HandOverEntity) {
     let source = record.source;
     let mut next = Some(record);
@@ -54,17 +55,17 @@ pub(super) async fn drive(access: ClusterAccess, record: HandOverEntity) {
             let end = EndHandOver { source, id: record.id };
             system(&access, SystemCommand::EndHandOver(end)).await;
         } else {
-            // A refusal comes at once.
+            // Rejections return immediately, so back off to avoid a busy loop.
             tokio::time::sleep(PAUSE_MAX).await;
         }
         next = recorded_of(&access.reader, source).unwrap_or_else(|error| {
-            warn!(from = source.0, %error, "a hand-over waits: its record cannot be read");
+            warn!(from = source.0, %error, "failed to read vault move record; will retry");
             None
         });
     }
 }
 
-/// Has the vaults released and confirmed, and the directory decide who gets them.
+/// Releases the vaults, collects the confirmations, and records in `_system` which shard gets the vaults.
 async fn decide(access: &ClusterAccess, record: &HandOverEntity) {
     let HandOverEntity { id, source, target, .. } = *record;
     step!("handover::begun");
@@ -83,12 +84,12 @@ async fn decide(access: &ClusterAccess, record: &HandOverEntity) {
         tips.ok_or_else(|| "a node reported a malformed hash".to_owned())
     });
     if let Err(problem) = &released {
-        warn!(id, from = source.0, to = target.0, problem, "vaults stay with their shard");
+        warn!(id, from = source.0, to = target.0, problem, "aborting vault move; the source shard keeps the vaults");
     }
     let command = DecideHandOver { source, id, released: released.ok() };
     if system(access, SystemCommand::DecideHandOver(command)).await {
         let ms = paused.elapsed().as_millis();
-        info!(id, from = source.0, to = target.0, ms, "a hand-over is decided");
+        info!(id, from = source.0, to = target.0, ms, "recorded vault move decision");
     }
     step!("handover::decided");
 }
@@ -111,17 +112,17 @@ async fn release(access: &ClusterAccess, record: &HandOverEntity) -> Result<(), 
     while let Some(released) = releases.join_next().await {
         match released.map_err(|error| error.to_string())? {
             ProposeOutcome::Applied => {}
-            outcome => return Err(format!("a vault was not released: {outcome:?}")),
+            outcome => return Err(format!("failed to release a vault: {outcome:?}")),
         }
     }
     Ok(())
 }
 
-/// Has every vault adopted by the shard that the directory chose. False unless most voters of that shard show it, which
-/// is to be tried again: without the record nobody would have a vault adopted that was not.
+/// Has the chosen shard adopt every vault. Returns true once a quorum of its voters confirms the adoptions. Until then
+/// the record must stay, because nothing else would retry a missing adoption.
 async fn adopt(access: &ClusterAccess, record: &HandOverEntity) -> bool {
     propose_adoptions(access, record).await;
-    let next_owner = |moving| record.next_owner(moving).expect("the hand-over is decided");
+    let next_owner = |moving| record.next_owner(moving).expect("the vault move is decided");
     let steps = record.vaults.iter().map(|moving| VaultStep {
         vault: moving.vault,
         owner_epoch: next_owner(moving).1,
@@ -132,9 +133,9 @@ async fn adopt(access: &ClusterAccess, record: &HandOverEntity) -> bool {
     are_taken(access, owner, &steps).await
 }
 
-/// Proposes every adoption. What came of it is to be seen on the voters.
+/// Proposes every adoption. The caller checks the outcome with the voters.
 async fn propose_adoptions(access: &ClusterAccess, record: &HandOverEntity) {
-    // As if that leader had only said so.
+    // Simulates a leader that falsely reports success.
     #[cfg(feature = "failpoints")]
     fail::fail_point!("handover::adopted_by_nobody", |_| ());
     let tips: &[ReleasedTip] = match &record.decision {
@@ -144,10 +145,10 @@ async fn propose_adoptions(access: &ClusterAccess, record: &HandOverEntity) {
     let give_up_at = Some(Instant::now() + ADOPT_TIME_MAX);
     let mut adoptions = JoinSet::new();
     for (number, moving) in record.vaults.iter().enumerate() {
-        let (shard, epoch) = record.next_owner(moving).expect("the hand-over is decided");
+        let (shard, epoch) = record.next_owner(moving).expect("the vault move is decided");
         let (vault, released, reader) =
             (moving.vault, tips.get(number).copied(), access.reader.clone());
-        // Made for each attempt: the shard may lose its majority between two of them.
+        // Built for each attempt, because the shard may go through a quorum recovery between two attempts.
         let adopt = move || {
             let log_epoch = recovered_epoch(&reader, shard).ok()?;
             let body = AdoptVault { released, log_epoch }.encode();
@@ -162,14 +163,14 @@ fn command(vault: VaultRef, owner_epoch: OwnerEpoch, kind: CommandKind, body: &[
     Command { kind: kind as u8, vault, owner_epoch, body }.encode()
 }
 
-/// The log epoch of vaults that the shard adopts closed, because it lost its majority; 0 for any other shard.
+/// The new log epoch of a shard in quorum recovery, which adopts vaults in the closed state; 0 for any other shard.
 fn recovered_epoch(reader: &StateReader, shard: ShardId) -> Result<u64, QueryError> {
     let Some(item) = reader.entity(VaultRef::SYSTEM, &recovery_key(shard))? else { return Ok(0) };
     RecoveryEntity::decode(&item.value).map(|recovery| recovery.log_epoch).map_err(damaged)
 }
 
-/// Proposes a command, which is made for each attempt, until it is applied or refused for good, the time is over, or another
-/// node leads `_system`.
+/// Proposes a command with exponential backoff, rebuilding it for each attempt. Stops when it is applied or permanently
+/// rejected, the deadline passes, or this node no longer leads `_system`.
 async fn repeat(
     access: ClusterAccess,
     shard: ShardId,
@@ -196,15 +197,15 @@ async fn repeat(
     }
 }
 
-/// Changes the directory. If that fails, which is false, the record shows what is left to do.
+/// Proposes a metadata command. Returns false on failure; the record then shows what is left to do.
 async fn system(access: &ClusterAccess, command: SystemCommand) -> bool {
     match propose_system(&access.shards, &command).await {
         Ok(SystemResult::Refused(refusal)) => {
-            warn!(%refusal, "the directory refused a step of a hand-over");
+            warn!(%refusal, "vault move step was rejected by _system");
         }
         Ok(_) => return true,
         Err(refusal) => {
-            info!(?refusal, "a step of a hand-over was not applied");
+            info!(?refusal, "failed to propose vault move step; will retry");
         }
     }
     tokio::time::sleep(PAUSE_MAX).await;

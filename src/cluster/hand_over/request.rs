@@ -1,7 +1,7 @@
-//! Hand-overs that operators ask for.
+//! Starts a vault move on request and waits for its outcome.
 //!
-//! Owns the rehearsal before anything is recorded, and the wait for the end. Must never take a step of the hand-over
-//! itself: the driver does, from the record.
+//! A rehearsal first checks that all nodes are ready, and measures the expected write pause. The steps of the move are
+//! executed only by the driver, from the record in `_system`.
 
 use std::time::{Duration, Instant};
 
@@ -17,44 +17,44 @@ use super::{entities, recorded_of};
 use crate::cluster::ClusterAccess;
 use crate::cluster::commands::propose_system;
 
-/// Time limit for the first answers: shards may have to wake and to elect leaders.
+/// Timeout for the first responses. The shards may have to wake up and elect leaders.
 const WAKE_TIME_MAX: Duration = Duration::from_secs(5);
-/// Pause before the nodes are asked again.
+/// Delay between retries of a rehearsal.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// How a hand-over ended.
+/// The outcome of a vault move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MoveOutcome {
-    /// The shard that has the vaults now.
+    /// The shard that owns the vaults now.
     pub owner: ShardId,
     /// The owner epoch of the first vault.
     pub owner_epoch: OwnerEpoch,
-    /// Time from the record to its end. The vaults paused for a part of it.
+    /// Duration of the move. The vaults were paused for part of it.
     pub duration: Duration,
 }
 
-/// Why vaults are not handed over. Nothing has changed, except for `Unfinished`.
+/// Why a vault move failed. Nothing has changed, except in the case of `Unfinished`.
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum MoveError {
     /// A node cannot take part.
     #[error("{0}")]
     NotReady(String),
-    #[error("the vaults would pause for about {expected_ms} ms, which is more than {max_ms} ms")]
+    #[error("the vaults would pause for about {expected_ms} ms; the limit is {max_ms} ms")]
     Slow { expected_ms: u128, max_ms: u128 },
-    /// The directory refuses.
+    /// `_system` rejected the move.
     #[error("{0}")]
     Refused(SystemRefusal),
-    #[error("the directory cannot be changed now: {0:?}")]
+    #[error("failed to update the metadata: {0:?}")]
     Directory(Refusal),
-    #[error("the hand-over goes on; its end was not seen here")]
+    #[error("the vault move is still in progress; its outcome is not known yet")]
     Unfinished,
-    /// The directory cannot be read.
+    /// The metadata cannot be read.
     #[error(transparent)]
     Read(#[from] QueryError),
 }
 
-/// The entities of this node's replica of `_system`. Of those under a prefix it has one page.
+/// A view of the entities in the local replica of `_system`. A prefix scan returns only the first page.
 pub(in crate::cluster) struct StoredEntities<'a>(pub(in crate::cluster) &'a StateReader);
 
 impl EntityView for StoredEntities<'_> {
@@ -80,11 +80,11 @@ impl EntityView for StoredEntities<'_> {
 fn read_fault(error: QueryError) -> ReadFault {
     match error {
         QueryError::Fault(fault) => fault,
-        _ => ReadFault::Corrupt { what: "the directory here has no state" },
+        _ => ReadFault::Corrupt { what: "the local metadata replica has no state" },
     }
 }
 
-/// Checks that the directory would accept the hand-over, and measures the pause to expect. Must be called on the leader of
+/// Checks that `_system` would accept the move, and measures the expected pause. Must be called on the leader of
 /// `_system`.
 pub async fn rehearse(
     access: &ClusterAccess,
@@ -96,7 +96,7 @@ pub async fn rehearse(
     Ok(measure_pause(access, shards, &request.vaults, pause_max).await?.0)
 }
 
-/// Errors if the directory would refuse the command now.
+/// Errors if `_system` would reject the command now.
 pub(in crate::cluster) fn check_accepted(
     access: &ClusterAccess,
     command: &SystemCommand,
@@ -110,8 +110,8 @@ pub(in crate::cluster) fn check_accepted(
     }
 }
 
-/// Measures how long every node of the source takes to show that it has applied what is committed in both shards, with
-/// nobody waiting for it. That is the pause to expect. Also returns the approximate bytes of the vaults.
+/// Measures the expected pause by running the confirmation phase without pausing any vault. Also returns the
+/// approximate size of the vaults in bytes.
 pub(in crate::cluster) async fn measure_pause(
     access: &ClusterAccess,
     shards: (ShardId, ShardId),
@@ -119,7 +119,7 @@ pub(in crate::cluster) async fn measure_pause(
     pause_max: Duration,
 ) -> Result<(Duration, u64), MoveError> {
     let (started, question) = (Instant::now(), Question::Ready(vaults));
-    // The first answer may take an election.
+    // The first response may have to wait for an election.
     while let Err(problem) = confirm_everywhere(access, shards, question, CONFIRM_TIME_MAX).await {
         if started.elapsed() >= WAKE_TIME_MAX {
             return Err(MoveError::NotReady(problem));
@@ -137,7 +137,7 @@ pub(in crate::cluster) async fn measure_pause(
     Ok((expected, bytes))
 }
 
-/// The approximate bytes of vaults that every replica of the shard has adopted, durably; `None` if one has not.
+/// The approximate size of the vaults in bytes, if every replica of the shard has durably adopted them.
 pub(in crate::cluster) async fn adopted_bytes(
     access: &ClusterAccess,
     shard: ShardId,
@@ -148,7 +148,7 @@ pub(in crate::cluster) async fn adopted_bytes(
     Some(adopted.ok()?.bytes)
 }
 
-/// Hands vaults over, on the leader of `_system`, and waits up to `time_max` for the end.
+/// Starts a vault move and waits up to `time_max` for its outcome. Must be called on the leader of `_system`.
 pub async fn hand_over(
     access: &ClusterAccess,
     request: BeginHandOver,
@@ -173,10 +173,10 @@ pub async fn hand_over(
         return Err(MoveError::Unfinished);
     }
     let duration = started.elapsed();
-    // This node's copy of the metadata follows its replica.
+    // The metadata cache may lag behind the local replica.
     let revision = access.reader.tip(VaultRef::SYSTEM)?.height;
     if !access.directory.wait_revision(revision, time_max).await {
-        // It would still name the owner from before.
+        // The cache would still return the previous owner.
         return Err(MoveError::Unfinished);
     }
     let vault = first.unwrap_or(VaultRef::SYSTEM);

@@ -1,7 +1,6 @@
-//! The time by which replicas are placed.
+//! The planner's clock, which tests can speed up.
 //!
-//! Owns the only place where a test can let it pass faster. Must never be used for anything else: elections, deadlines
-//! and leases have their own clocks.
+//! It is only for placement. Elections, deadlines and leases have their own clocks.
 
 use std::time::{Duration, Instant};
 
@@ -18,13 +17,13 @@ impl PlannerClock {
         self.0.elapsed() * speed()
     }
 
-    /// How long to sleep for `duration` to pass.
+    /// The real time to sleep for `duration` to pass on this clock.
     pub(super) fn pause(duration: Duration) -> Duration {
         duration / speed()
     }
 }
 
-/// 1, unless a test lets minutes pass in seconds.
+/// The speed-up factor: 1, unless a test overrides it.
 fn speed() -> u32 {
     #[cfg(feature = "failpoints")]
     if let Some(speed) = crate::test_hooks::planner_speed() {

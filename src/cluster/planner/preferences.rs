@@ -1,7 +1,7 @@
-//! What each node hears about the leaders of its shards.
+//! Distributes leader preferences to nodes.
 //!
-//! Owns the order in which nodes hear of a new choice: first the one that is to lead. Else it would hand the shard back at
-//! once, by what it heard before.
+//! The new preferred leader is told first. Otherwise it would act on its old preference and transfer leadership
+//! straight back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use ledger_proto::internal::PreferredVoter;
 use ledger_router::placement::Voter;
 use ledger_types::{NodeId, ShardId};
 
-/// The voters that know that they are to lead.
+/// The preferred leaders that have already been told.
 #[derive(Debug, Default)]
 pub(super) struct Preferences(BTreeMap<ShardId, Voter>);
 
 impl Preferences {
-    /// What a node hears now that leads the shards in `led`: a line for each shard in which it has a replica and that has
-    /// a preferred voter.
+    /// The preferences to send to a node that leads the shards in `led`: one for each of its shards that has a
+    /// preferred leader.
     pub(super) fn tell(
         &mut self,
         node: NodeId,
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_goes_only_once_its_successor_knows() {
+    fn preference_reaches_successor_before_current_leader() {
         let shard = ShardId(3);
         let replica = |node: u64| ShardReplica::founding(NodeId(node), ReplicaId(1000 + node));
         let replicas = vec![replica(1), replica(2)];

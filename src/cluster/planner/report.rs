@@ -1,6 +1,6 @@
-//! Reads a node's report.
+//! Validates and converts node reports.
 //!
-//! Owns which parts of it count. Must never let a node speak of shards in which it has no vote.
+//! A node can report only on its own replicas, and on leadership only in shards where it is a voter.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 use super::SHARDS_REPORTED_MAX;
 use super::shard_loads::SHARDS_WITH_VAULTS_MAX;
 
-/// Bound for the size of a disk, so that no sum with it overflows.
+/// Upper bound for a reported disk size, so that no sum overflows.
 const DISK_BYTES_MAX: u64 = 1 << 60;
 
-/// The report of `node`, without what it cannot know.
+/// Converts the report of `node`, dropping entries about replicas that it does not have.
 pub(super) fn read(directory: &Directory, node: NodeId, request: &ReportRequest) -> NodeReport {
     let mut vaults_left = SHARDS_WITH_VAULTS_MAX * BUSIEST_VAULTS_MAX;
     let led = request.led.iter().take(SHARDS_REPORTED_MAX).filter_map(|load| {
@@ -51,7 +51,7 @@ pub(super) fn read(directory: &Directory, node: NodeId, request: &ReportRequest)
     }
 }
 
-/// Whom `node` follows in the shards in which it has a vote.
+/// The leaders that `node` follows in the shards where it is a voter.
 pub(super) fn followed(
     directory: &Directory,
     node: NodeId,
@@ -65,8 +65,8 @@ pub(super) fn followed(
     followed.collect()
 }
 
-/// What a shard's leader measured, without the writes of vaults that another shard has now. Looks up no more vaults than
-/// are left.
+/// Converts a shard's load, subtracting the writes of vaults that have moved to another shard. Looks up at most
+/// `vaults_left` vaults.
 fn read_load(directory: &Directory, load: &LedShard, vaults_left: &mut usize) -> ShardLoad {
     let shard = ShardId(load.shard);
     let count = load.busiest_vaults.len().min(BUSIEST_VAULTS_MAX).min(*vaults_left);
@@ -101,7 +101,7 @@ mod tests {
     use crate::cluster::test_entities::vault_entity;
 
     #[test]
-    fn a_node_speaks_of_its_own_replicas_only() {
+    fn report_covers_only_own_replicas() {
         let replica = |node: u64, role| ShardReplica {
             node: NodeId(node),
             replica_id: ReplicaId(1000 + node),
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn vaults_that_moved_away_do_not_count_any_more() {
+    fn report_excludes_writes_of_moved_vaults() {
         let directory = Directory::new(VaultScope::All);
         assert_eq!(directory.replace(1, &[vault(1, 3), vault(2, 4)]), Ok(true));
         let writes =

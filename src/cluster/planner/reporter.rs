@@ -1,7 +1,7 @@
-//! What this node tells the leader of the directory about itself, and what it does with the answer.
+//! Sends this node's periodic report to the leader of `_system`, and applies the leader preferences in the response.
 //!
-//! Owns the report, and whose answer counts. Must never report for another node, believe a single one
-//! that it leads the directory, nor forget the last answer while the directory has no leader.
+//! A response counts only if a quorum of voters names its sender as the leader. The node keeps its last preferences
+//! while `_system` has no leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,28 +31,28 @@ use crate::transport::forwarding_proof::FORWARDED_BY;
 use crate::transport::snapshots::{FetchProgress, Fetcher};
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
-/// Pause after the first report that no leader accepted. Doubles with each further one, up to the usual interval.
+/// Initial backoff after a report that no leader accepted. It doubles up to the report interval.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
-/// A node that waits to leave ends after this time without a leader of the directory: the nodes that could need it were
-/// stopped too, and the last of them finds nobody to ask.
+/// A stopping node exits after `_system` has had no leader for this long. The other nodes were presumably stopped too,
+/// and the last one has no leader to ask.
 const LEADERLESS_TIME: Duration = Duration::from_secs(30);
 
-/// Reports this node.
+/// Sends this node's reports.
 pub struct Reporter {
     access: ClusterAccess,
-    /// Takes the reports of this node while it leads the directory itself.
+    /// Receives this node's reports directly while it leads `_system`.
     planner: Arc<ClusterPlanner>,
     store: Arc<Store>,
     fetcher: Arc<Fetcher>,
     clock: PlannerClock,
     is_stopping: AtomicBool,
-    /// Whether the leader of the directory lets this node end. Nobody listens unless the node waits for that.
+    /// Whether the leader of `_system` allows this node to exit. Has a receiver only while the node is waiting to exit.
     may_leave: watch::Sender<bool>,
-    /// Wakes the reporter before its time.
+    /// Triggers a report before the interval has passed.
     news: Notify,
 }
 
-/// What was measured for earlier reports.
+/// Measurement state that is kept between reports.
 #[derive(Default)]
 struct Measurements {
     loads: ShardLoads,
@@ -60,7 +60,7 @@ struct Measurements {
 }
 
 impl Reporter {
-    /// Reports this node.
+    /// Creates the reporter of this node.
     pub fn new(
         access: &ClusterAccess,
         planner: Arc<ClusterPlanner>,
@@ -79,21 +79,22 @@ impl Reporter {
         }
     }
 
-    /// Reports from now on that this node was asked to end, so that it gets nothing more.
+    /// Reports this node as stopping from now on, so that it gets no more replicas or leaders.
     pub fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
         self.news.notify_one();
     }
 
-    /// Waits until this node may end without harm to any shard, or the directory has no leader that could say so.
+    /// Waits until this node can exit without costing a shard its quorum, or `_system` has been leaderless for too
+    /// long.
     pub async fn leave_granted(&self) {
         let mut answers = self.may_leave.subscribe();
         self.news.notify_one();
         answers.wait_for(|may_leave| *may_leave).await.expect("the sender lives in self");
     }
 
-    /// Reports for as long as the node runs. The answers are the quorum contact of a node without a replica of `_system`,
-    /// which is recorded in `readiness`.
+    /// Reports for as long as the node runs. On a node without a replica of `_system`, the responses also serve as
+    /// quorum contact, which is recorded in `readiness`.
     pub async fn run(self: Arc<Reporter>, readiness: Arc<Readiness>) {
         let mut retry_pause = RETRY_PAUSE_MIN;
         let mut measurements = Measurements::default();
@@ -157,8 +158,8 @@ impl Reporter {
         }
     }
 
-    /// Gives the report to every voter of the directory. Returns the answer of the one that leads it; `None` if there is
-    /// none. One that only says so would keep the report from the real leader, for which this node would then be lost.
+    /// Sends the report to every voter of `_system`, and returns the leader's response, if there is a leader. If it
+    /// went to one node only, a false leader could withhold it, and the real leader would consider this node lost.
     async fn send(
         self: &Arc<Reporter>,
         request: ReportRequest,
@@ -197,20 +198,21 @@ impl Reporter {
     async fn send_to(&self, node: NodeId, request: &ReportRequest) -> Option<ReportResponse> {
         let mut client = ReportsClient::new(self.access.channel_to(node)?);
         let mut request = Request::new(request.clone());
-        // The time of most nodes: by its own clock alone, a node would be unheard, and lose its replicas.
+        // Use the cluster time. With a skewed local clock, the reports would be rejected and the node would lose its
+        // replicas.
         let now_s = self.access.shards.now().wall_s();
         request.metadata_mut().insert(FORWARDED_BY, self.access.forwarding.pass(node, now_s));
         request.set_timeout(ANSWER_TIME_MAX);
         match client.report(request).await {
             Ok(answer) => Some(answer.into_inner()),
             Err(status) => {
-                debug!(node = node.0, %status, "a report was not taken");
+                debug!(node = node.0, %status, "failed to send node report");
                 None
             }
         }
     }
 
-    /// Has the core hand each shard to the voter that should lead it.
+    /// Passes the leader preferences to the shards, and records whether the node may exit.
     fn follow(&self, answer: &ReportResponse) {
         let preferred = answer.preferred.iter();
         let preferred: BTreeMap<ShardId, ReplicaId> =
@@ -222,13 +224,13 @@ impl Reporter {
     }
 }
 
-/// The node that has taken the report and that most voters name as the leader of the directory.
+/// The node that accepted the report and that a quorum of voters names as the leader of `_system`.
 fn find_leader(answers: &BTreeMap<NodeId, ReportResponse>, voters: &VoterSets) -> Option<NodeId> {
     let taken = answers.iter().filter(|(_, answer)| answer.is_taken);
     taken.map(|(node, _)| *node).find(|node| is_followed(*node, answers, voters))
 }
 
-/// True if a majority of the voters names this node as the leader of the directory. Node 0 stands for no leader.
+/// True if a quorum of voters names this node as the leader of `_system`. Node 0 means no leader.
 fn is_followed(
     leader: NodeId,
     answers: &BTreeMap<NodeId, ReportResponse>,
@@ -258,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_node_that_most_voters_follow_counts_as_the_leader() {
+    fn find_leader_requires_quorum_of_followers() {
         let find = |answers: &[(u64, bool, u64)], voters| {
             let answer =
                 |is_taken, leader| ReportResponse { is_taken, leader, ..Default::default() };

@@ -1,8 +1,7 @@
-//! What the shards that this node leads cost: bytes, writes, reads, and which vaults take most writes.
+//! Load statistics of the shards that this node leads: size, write and read rates, and the busiest vaults.
 //!
-//! Owns the measurements behind this part of a report, and a few samples of each counter. Must never read a clock, nor
-//! cost more than a report is worth: what takes a look at every vault is measured seldom, and vaults are reported for
-//! the busiest shards only.
+//! Rates are averages over a sliding window of a few samples. To keep reports cheap, measurements that visit every
+//! vault are rare, and per-vault rates are reported only for the busiest shards. The caller supplies the time.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,19 +16,19 @@ use ledger_types::{ShardId, VaultRef};
 use super::SHARDS_REPORTED_MAX;
 use crate::cluster::ClusterAccess;
 
-/// Sizes of shards are measured once in so many reports: they change slowly, and each costs a look at every vault.
+/// Shard sizes are measured once per this many reports. They change slowly, and measuring visits every vault.
 const REPORTS_PER_MEASUREMENT: u64 = 12;
-/// The same for a shard that has applied nothing since: only flushes and compactions change its size.
+/// The same for a shard that has applied nothing since, whose size changes only by flushes and compactions.
 const REPORTS_PER_IDLE_MEASUREMENT: u64 = 120;
-/// Shards of which a report names the busiest vaults: those with most writes.
+/// Number of shards, those with the most writes, for which a report lists the busiest vaults.
 pub(super) const SHARDS_WITH_VAULTS_MAX: usize = 64;
 
-/// The mean is taken over this time: long enough that no burst moves a leader.
+/// The averaging window. It is long enough that a burst does not move a leader.
 const WINDOW: Duration = Duration::from_secs(300);
-/// Time between two samples, so that a shard has about ten.
+/// Interval between samples, which gives about ten per window.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// What was measured for earlier reports.
+/// Samples that are kept between reports.
 #[derive(Default)]
 pub(super) struct ShardLoads {
     reports: u64,
@@ -64,7 +63,7 @@ impl ShardLoads {
         led
     }
 
-    /// Forgets what was measured of other shards: after a new election it would be from another time.
+    /// Drops the samples of shards that are no longer led locally. They would be stale after a later election.
     fn keep(&mut self, led_shards: &BTreeSet<ShardId>) {
         self.shards.retain(|shard, _| led_shards.contains(shard));
     }
@@ -112,12 +111,12 @@ fn wire_writes((vault, writes_per_second): (VaultRef, u64)) -> VaultWrites {
     VaultWrites { namespace: vault.namespace.0, vault: vault.vault.0, writes_per_second }
 }
 
-/// How fast a counter grows: when it had which value.
+/// The rate of a counter, from timestamped samples.
 #[derive(Debug, Default)]
 struct MeanRate(VecDeque<(Duration, u64)>);
 
 impl MeanRate {
-    /// Notes the counter. Returns by how much it grew a second in the last five minutes, or since it was first noted.
+    /// Samples the counter. Returns its increase per second over the window, or since the first sample.
     fn update(&mut self, now: Duration, count: u64) -> u64 {
         let MeanRate(samples) = self;
         if samples.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= SAMPLE_INTERVAL) {
@@ -133,20 +132,20 @@ impl MeanRate {
 
 type VaultCounts = Vec<(VaultRef, u64)>;
 
-/// Which vaults of a shard take most writes: what was counted in the last five minutes, of a bounded number of vaults.
+/// Per-vault write counts of a shard over the window, for a bounded number of vaults.
 #[derive(Debug, Default)]
 struct VaultRates {
-    /// The oldest sample counts from then on.
+    /// Start of the interval that the oldest sample covers.
     begun_at: Option<Duration>,
-    /// When each was taken, and the writes since the one before.
+    /// The time of each sample, and the writes since the previous one.
     taken: VecDeque<(Duration, VaultCounts)>,
 }
 
 impl VaultRates {
-    /// Takes the counts with `take`, which begins to count anew, if the next sample is due.
+    /// Takes a sample if one is due. `take` returns the counts and resets them.
     fn update(&mut self, now: Duration, take: impl FnOnce() -> VaultCounts) {
         let Some(begun_at) = self.begun_at else {
-            // Nobody knows when these were counted: this node may have led the shard long ago.
+            // Discard these counts, whose age is unknown: this node may have led the shard long ago.
             take();
             self.begun_at = Some(now);
             return;
@@ -164,7 +163,7 @@ impl VaultRates {
         }
     }
 
-    /// The vaults with most writes, and how many a second, the busiest first. None before the first sample.
+    /// The vaults with the most writes, in writes per second, busiest first. Empty before the first sample.
     fn busiest(&self) -> VaultCounts {
         let (Some(begun_at), Some((last_at, _))) = (self.begun_at, self.taken.back()) else {
             return Vec::new();
@@ -191,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_measured_of_a_shard_ends_with_its_leadership() {
+    fn samples_are_dropped_with_leadership() {
         let mut loads = ShardLoads::default();
         for shard in [1, 2] {
             loads.shards.entry(ShardId(shard)).or_default().bytes = 5;
@@ -201,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mean_covers_the_last_five_minutes() {
+    fn rate_averages_last_five_minutes() {
         let mut rate = MeanRate::default();
         let mut after = |seconds, writes| rate.update(Duration::from_secs(seconds), writes);
         assert_eq!(after(0, 5_000), 0, "nothing is known of the time before");
@@ -216,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_busiest_vaults_are_those_of_the_last_five_minutes() {
+    fn busiest_vaults_cover_last_five_minutes() {
         let mut rates = VaultRates::default();
         let vault = |number| VaultRef::new(1, number);
         let mut after = |seconds, counts: &[(VaultRef, u64)]| {

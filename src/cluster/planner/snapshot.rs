@@ -1,7 +1,6 @@
-//! The cluster at one moment, as the leader of `_system` sees it.
+//! A point-in-time view of the cluster on the leader of `_system`, for the planner and for operator requests.
 //!
-//! Owns what the planner and the answers to operators are made from. Must never be made from an outdated copy of the
-//! metadata: the copy includes everything that was committed before.
+//! It is taken only after the metadata cache has caught up with the local replica of `_system`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,36 +25,36 @@ use crate::cluster::relocations;
 pub struct ClusterSnapshot {
     /// The time, by the planner's clock.
     pub now: Duration,
-    /// For how long this node has led `_system`.
+    /// How long this node has led `_system`.
     pub led_for: Duration,
-    /// All nodes, by number. One that waits to end is drained.
+    /// All nodes, sorted by ID. A node that has waited too long to exit appears as draining.
     pub nodes: Vec<Arc<NodeEntity>>,
-    /// All shards, by number.
+    /// All shards, sorted by ID.
     pub shards: Vec<Arc<ShardEntity>>,
-    /// What the nodes report.
+    /// The latest node reports.
     pub reports: ReportTable,
-    /// What is the same for every plan.
+    /// Settings of the planner.
     pub settings: PlannerSettings,
-    /// Shards whose replicas belong on the nodes of another one.
+    /// The transit shards of relocations, each with the shard that it must be co-located with.
     pub neighbors: BTreeMap<ShardId, Neighbor>,
-    /// Nodes that are to leave for good.
+    /// Nodes that are being removed permanently.
     pub decommissioned: BTreeSet<NodeId>,
-    /// Replicas that left their shards and are not destroyed yet, by node.
+    /// Number of removed replicas that are not destroyed yet, by node.
     pub leftovers: BTreeMap<NodeId, usize>,
-    /// What was in the way of the last plan.
+    /// What blocked changes in the last plan.
     pub obstacles: Vec<PlanRefusal>,
 }
 
 impl ClusterPlanner {
-    /// The cluster now. `None` if this node does not lead `_system`, or its copy of the metadata is behind.
+    /// Takes a snapshot. `None` if this node does not lead `_system`, or its metadata cache is stale.
     pub async fn snapshot(&self) -> Option<ClusterSnapshot> {
-        // Other nodes need not look at anything.
+        // Return early on other nodes.
         self.with_term(|_, _| ())?;
         let mut neighbors = relocations::neighbors(&self.access).await?;
         let reader = &self.access.reader;
         let is_current = self.access.catch_up().await;
         let directory = &self.access.directory.copy;
-        // A copy from another node is only that node's claim, and so is its revision.
+        // Metadata that came from a peer is unverified, and so is its revision.
         if !is_current || !directory.holds_all_vaults() {
             return None;
         }
@@ -102,22 +101,21 @@ impl ClusterPlanner {
 }
 
 impl ClusterSnapshot {
-    /// The planner's view of it.
+    /// The snapshot as input for the planner.
     pub fn view(&self) -> ClusterView<'_> {
         let ClusterSnapshot { now, nodes, shards, reports, settings, neighbors, .. } = self;
         ClusterView { now: *now, nodes, shards, reports, settings, neighbors }
     }
 
-    /// True if every node that is there has had the time to report to this leader. Before that, a dry run would take nodes
-    /// for lost.
+    /// True if every live node has had time to report to this leader. Before that, a dry run would consider nodes lost.
     pub fn is_settled(&self) -> bool {
         let members = self.nodes.iter().filter(|node| node.state != NodeState::Removed);
         self.led_for > QUIET_AFTER
             || members.map(|node| node.id).all(|node| self.reports.report(node).is_some())
     }
 
-    /// True if the change replaces a replica of a removed node, and a node with the same name is there to take its place:
-    /// that one gets it back at once, without having to report for a minute first.
+    /// True if the change replaces a replica of a removed node that has a live successor with the same name. The
+    /// successor gets the replica immediately, without having to report for a minute first.
     pub(super) fn has_successor(&self, change: &ReplicaChange) -> bool {
         change.reason == PlanReason::LostReplica
             && change.remove.iter().all(|voter| {
@@ -134,8 +132,8 @@ impl ClusterSnapshot {
             })
     }
 
-    /// Decommissioned nodes without a replica. They have also destroyed their copies, or were silent for `lost_after` and
-    /// will not.
+    /// Decommissioned nodes that can be removed: they have no replicas, and have either destroyed their data or been
+    /// unresponsive for `lost_after`.
     pub(super) fn empty_nodes(&self, lost_after: Duration) -> Vec<NodeId> {
         let has_replica =
             |node: NodeId| self.shards.iter().any(|shard| shard.replica_on(node).is_some());
@@ -208,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_leaves_once_it_has_destroyed_its_copies_or_never_will() {
+    fn decommissioned_node_is_removed_once_clean_or_lost() {
         let snapshot = snapshot(Vec::new());
         let lost_after = Duration::from_secs(900);
         assert_eq!(snapshot.empty_nodes(lost_after), [NodeId(2), NodeId(4)]);
@@ -217,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_that_came_in_the_place_of_a_removed_one_gets_its_replicas() {
+    fn successor_with_same_name_gets_replicas_of_removed_node() {
         let change = ReplicaChange {
             shard: ShardId(1),
             epoch: 1,

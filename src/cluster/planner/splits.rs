@@ -1,7 +1,7 @@
-//! Splits a hot shard: makes another one on the same nodes, and hands it vaults with about half of the writes.
+//! Splits a hot shard: creates a sibling shard on the same nodes, and moves vaults with about half of the writes to it.
 //!
-//! Owns the steps. Every state in between is one in which the cluster can stay, so nothing is undone, and the next leader
-//! of `_system` need not know how far this one came.
+//! Every intermediate state is valid, so a split needs no rollback, and the next leader of `_system` need not resume
+//! it.
 
 use std::time::Duration;
 
@@ -18,22 +18,22 @@ use crate::cluster::ClusterAccess;
 use crate::cluster::commands::propose_system;
 use crate::cluster::hand_over::hand_over;
 
-/// The longest expected pause at which vaults are handed over. Longer than for operators, who can try again at a quieter
-/// time: a hot shard has none.
+/// Maximum expected write pause of a vault move. Higher than for operators, who can retry at a quieter time, which a
+/// hot shard never has.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 const HAND_OVER_TIME_MAX: Duration = Duration::from_secs(30);
-/// Attempts for the vaults that move together.
+/// Maximum number of attempts per batch of vaults.
 const ATTEMPTS_MAX: usize = 5;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
 const PAGE_VAULTS: usize = 1_000;
 
-/// Splits the shard, as far as that is possible now. To be called on the leader of `_system`.
+/// Splits the shard on a best-effort basis. Must be called on the leader of `_system`.
 pub(super) async fn split(access: ClusterAccess, hot: ShardLoad) {
     let (shard, writes) = (hot.shard.0, hot.writes_per_second);
-    info!(shard, writes, "a hot shard is split");
+    info!(shard, writes, "splitting hot shard");
     match hand_half_over(&access, hot).await {
-        Ok((target, vaults)) => info!(shard, to = target.0, vaults, "a hot shard was split"),
-        Err(obstacle) => warn!(shard, obstacle, "a hot shard was not split, or only in part"),
+        Ok((target, vaults)) => info!(shard, to = target.0, vaults, "split hot shard"),
+        Err(obstacle) => warn!(shard, obstacle, "failed to split hot shard completely"),
     }
 }
 
@@ -44,7 +44,7 @@ async fn hand_half_over(
 ) -> Result<(ShardId, usize), String> {
     let source = hot.shard;
     let choosing = access.clone();
-    // A large directory takes a while.
+    // Listing the vaults of a large cluster takes a while.
     let chosen = tokio::task::spawn_blocking(move || {
         let vaults = active_vaults(&choosing, source);
         let writes = ShardWrites { total: hot.writes_per_second, busiest: &hot.busiest_vaults };
@@ -52,13 +52,13 @@ async fn hand_half_over(
     });
     let chosen = chosen.await.map_err(|error| error.to_string())?;
     if chosen.is_empty() {
-        return Err("it has one vault".to_owned());
+        return Err("the shard has only one vault".to_owned());
     }
     let command = SystemCommand::CreateSibling(CreateSibling { shard: source });
     let target = match propose_system(&access.shards, &command).await {
         Ok(SystemResult::SiblingReady { shard, .. }) => shard,
         Ok(SystemResult::Refused(refusal)) => return Err(refusal.to_string()),
-        other => return Err(format!("no other shard can be made now: {other:?}")),
+        other => return Err(format!("failed to create the new shard: {other:?}")),
     };
     for vaults in chosen.chunks(HAND_OVER_VAULTS_MAX) {
         hand_all_over(access, vaults, (source, target)).await?;
@@ -79,7 +79,7 @@ fn active_vaults(access: &ClusterAccess, shard: ShardId) -> Vec<VaultRef> {
     vaults
 }
 
-/// Hands vaults over together. A busy node may confirm the next attempt, if not this one.
+/// Moves a batch of vaults, with retries: a busy node that fails to confirm one attempt may confirm the next.
 async fn hand_all_over(
     access: &ClusterAccess,
     vaults: &[VaultRef],

@@ -1,6 +1,6 @@
-//! Which replicas of this node cannot follow their shards, although the node is there.
+//! Detects local replicas that are behind their shard and make no progress.
 //!
-//! Owns since when each makes no progress. Must never read a clock, nor decide what follows: that is up to the planner.
+//! They are only reported; the planner decides whether to replace them. The caller supplies the time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,37 +10,37 @@ use ledger_router::planner::StuckReplica;
 use ledger_shard::ReplicaStatus;
 use ledger_types::{ReplicaId, ShardId};
 
-/// A replica is reported after this time. A shorter pause is usual: between two entries, or while another shard's
+/// A replica is reported after this long without progress. Shorter stalls are normal, such as while another shard's
 /// snapshot is fetched first.
 const REPORTED_AFTER: Duration = Duration::from_secs(60);
 
-/// A replica that lacks more than what is on its way to it.
+/// A replica that is corrupt, needs a snapshot, or lags far behind its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LackingReplica {
     pub(super) shard: ShardId,
     pub(super) replica_id: ReplicaId,
-    /// Last index that it has applied.
+    /// The replica's applied index.
     pub(super) applied: u64,
 }
 
-/// True for a replica that lacks more than what is on its way to it.
+/// True if the replica is corrupt, needs a snapshot, or lags far behind its leader.
 pub(super) fn is_lacking(status: &ReplicaStatus) -> bool {
     let is_behind = status.behind.is_some_and(|entries| entries > CATCH_UP_ENTRIES_MAX);
     status.is_damaged || status.needs_snapshot || is_behind
 }
 
-/// Since when replicas make no progress.
+/// Tracks how long replicas have made no progress.
 #[derive(Debug, Default)]
 pub(super) struct StuckReplicas {
-    /// By replica: the index that it had applied, and when it was first seen there.
+    /// The applied index of each replica, and when that index was first seen.
     replicas: BTreeMap<ReplicaId, (u64, Duration)>,
-    /// Bytes of all snapshots that arrived here.
+    /// Total snapshot bytes received.
     snapshot_bytes: u64,
 }
 
 impl StuckReplicas {
-    /// Compares the replicas with what they were, and returns those that are stuck. While snapshots arrive, every
-    /// replica that needs one may be next.
+    /// Updates the progress of the replicas, and returns those that are stuck. None is stuck while snapshot bytes
+    /// arrive, because its snapshot may be next.
     pub(super) fn update(
         &mut self,
         now: Duration,
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_is_stuck_once_it_has_made_no_progress_for_a_minute() {
+    fn replica_is_stuck_after_a_minute_without_progress() {
         let mut replicas = StuckReplicas::default();
         let mut after = |seconds, applied: Option<u64>, snapshot_bytes| {
             let one = |applied| LackingReplica {

@@ -1,9 +1,8 @@
-//! Vaults that `_system` gives to a shard and that its surviving replica has not adopted.
+//! Completes vault adoptions that the surviving replica of a recovered shard has missed.
 //!
-//! A hand-over ends once most voters have adopted its vaults. If these are the lost ones, nobody else has the survivor do it,
-//! and the vaults would have no owner for ever. Owns what is missing, and which vaults can never be adopted: they are damaged,
-//! or their rows here are not those that the shard is to adopt.
-//! Must never propose an adoption that does not fit the rows here: it would stop the shard.
+//! A vault move ends once a quorum has adopted its vaults. If that quorum is then lost, nothing else would make the
+//! survivor adopt them, and they would never have an owner. A vault stays closed if it is corrupt or its local rows do
+//! not match the adoption, because applying such an adoption would stop the shard.
 
 use ledger_proof::system_entity::{RecoveryEntity, SystemEntity as _, VaultEntity, vault_key};
 use ledger_router::VaultLookup;
@@ -20,35 +19,36 @@ use crate::cluster::ClusterAccess;
 use crate::cluster::hand_over::catch_up;
 use crate::shards::propose_own;
 
-/// Vaults that are seen to at the same time.
+/// Number of vaults that are processed concurrently.
 const VAULTS_AT_ONCE: usize = 256;
 
-/// What came of the vaults that were not adopted.
+/// The result of processing the missed adoptions.
 #[derive(Default)]
 pub(super) struct Adoptions {
-    /// Those that are damaged, or cannot be adopted for another reason, and stay closed.
+    /// Vaults that stay closed, because they are corrupt or cannot be adopted for another reason.
     pub(super) damaged: Vec<VaultRef>,
-    /// Some are to be tried again.
+    /// True if some adoptions must be retried.
     pub(super) is_unfinished: bool,
 }
 
-/// What came of one of them.
+/// The result for one vault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Adoption {
-    /// The shard has it as `_system` says, or it is not the shard's.
+    /// The shard owns the vault as `_system` says, or the vault belongs to another shard.
     Done,
     Damaged,
     Later,
 }
 
-/// Has the shard adopt what it missed. Must be called on its leader, once that has applied what is committed.
+/// Proposes the adoptions that the shard missed. Must be called on its leader, after it has applied everything
+/// committed.
 pub(super) async fn adopt_missed(
     access: &ClusterAccess,
     recovery: &RecoveryEntity,
 ) -> Result<Adoptions, SnapshotError> {
     let rows = block_in_place(|| {
         let owned = access.reader.owned_rows(recovery.shard)?;
-        // An owned vault without a row counts as one of the shard's in any case.
+        // An owned vault without a row belongs to the shard in any case.
         let owned = owned.into_iter().filter(|(_, row)| row.is_some());
         Ok::<_, SnapshotError>(access.reader.released_rows()?.into_iter().chain(owned).collect())
     });
@@ -77,7 +77,7 @@ pub(super) async fn adopt_missed(
     Ok(found)
 }
 
-/// True if `_system` gives the vault to the shard in a later epoch than that of its row.
+/// True if `_system` assigns the vault to the shard at a later owner epoch than that of its row.
 fn is_missed(row: Option<&VaultRow>, entity: &VaultEntity, shard: ShardId) -> bool {
     entity.shard == shard && row.is_none_or(|row| row.owner_epoch < entity.owner_epoch)
 }
@@ -99,10 +99,10 @@ async fn adopt(
     }
     let Some(row) = row.filter(|_| !block_in_place(|| access.reader.is_damaged(shard, vault)))
     else {
-        error!(%vault, "a vault is damaged, and stays closed");
+        error!(%vault, "vault is corrupt and stays closed");
         return Adoption::Damaged;
     };
-    // The copy of the metadata may come from a single node.
+    // The cached metadata may come from a single peer, so confirm it.
     if !access.confirms(&vault_key(vault), &entity.encode()).await {
         return Adoption::Later;
     }
@@ -120,17 +120,17 @@ async fn adopt(
                 return release_first(access, shard, vault, known).await;
             }
             other => {
-                warn!(%vault, ?other, "a vault is not adopted yet");
+                warn!(%vault, ?other, "failed to adopt vault; will retry");
                 return Adoption::Later;
             }
         }
     }
-    info!(%vault, shard = shard.0, "the shard has adopted a vault that the replica here had missed");
+    info!(%vault, shard = shard.0, "adopted vault whose move the surviving replica had missed");
     Adoption::Done
 }
 
-/// What becomes of a vault whose row fits no adoption. If another shard has it, that one may have yet to apply the release
-/// here. Nothing else will change the row, and the recovery must not wait for it.
+/// Handles a vault whose row allows no adoption. If another shard owns it, that shard's local replica may still have to
+/// apply the release. Nothing else will change the row, so otherwise the recovery must not wait for it.
 async fn await_release(
     access: &ClusterAccess,
     shard: ShardId,
@@ -141,16 +141,16 @@ async fn await_release(
     if source != shard && access.shards.status(source).is_some() {
         let is_behind = catch_up(access, source).await.is_err();
         if is_behind || access.reader.tip(vault).map_or(true, |now| now != *row) {
-            warn!(%vault, owner = source.0, "a vault is not released here yet");
+            warn!(%vault, owner = source.0, "waiting for the previous owner to release vault locally");
             return Adoption::Later;
         }
     }
-    error!(%vault, owner = source.0, "a vault is not here as the shard is to adopt it, and stays closed");
+    error!(%vault, owner = source.0, "cannot adopt vault whose state contradicts the metadata; it stays closed");
     Adoption::Damaged
 }
 
-/// Has the shard note that it once gave the vault away. The replica here has missed that as well, and has the vault's row
-/// from a snapshot of a later owner.
+/// Proposes an earlier release of the vault that the local replica also missed. Its row came from a snapshot of a later
+/// owner.
 async fn release_first(
     access: &ClusterAccess,
     shard: ShardId,
@@ -160,12 +160,11 @@ async fn release_first(
     let (kind, body) = (CommandKind::ReleaseVault as u8, ReleaseVault.encode());
     let command = Command { kind, vault, owner_epoch, body: &body }.encode();
     let released = propose_own(&access.shards, shard, command).await;
-    info!(%vault, shard = shard.0, ?released, "the shard had given a vault away before it got it back");
+    info!(%vault, shard = shard.0, ?released, "proposed vault release that the surviving replica had missed");
     Adoption::Later
 }
 
-/// The adoptions after which the shard has the vault in the epoch that `_system` has given to it. `None` if none of them fits
-/// the row.
+/// The adoptions that bring the vault to the owner epoch that `_system` has assigned. `None` if the row allows none.
 fn steps(
     row: &VaultRow,
     epoch: OwnerEpoch,
@@ -173,7 +172,8 @@ fn steps(
 ) -> Option<Vec<(OwnerEpoch, AdoptVault)>> {
     let log_epoch = recovery.log_epoch;
     if row.owner == recovery.shard {
-        // It kept the vault, maybe several times. Each time cost two epochs: that of the shard which did not get it, and its own.
+        // The shard kept the vault in one or more aborted moves. Each used two epochs: one for the target and one for
+        // itself.
         let back = AdoptVault { released: None, log_epoch };
         let epochs = (row.owner_epoch.0..=epoch.0).step_by(2).skip(1);
         let steps: Vec<_> = epochs.map(|epoch| (OwnerEpoch(epoch), back)).collect();
@@ -183,13 +183,13 @@ fn steps(
     row.is_released.then(|| vec![(epoch, AdoptVault { released, log_epoch })])
 }
 
-/// True if the shard is to adopt the vault, and no adoption fits the row.
+/// True if the shard must adopt the vault, but the row allows no adoption.
 fn is_unadoptable(row: &VaultRow, entity: &VaultEntity, recovery: &RecoveryEntity) -> bool {
     is_missed(Some(row), entity, recovery.shard)
         && steps(row, entity.owner_epoch, recovery).is_none()
 }
 
-/// True if a command for the vault would stop a shard that has nobody to repair it.
+/// True if a command for the vault would stop a recovering shard, which has no other replica to repair it from.
 pub(in crate::cluster) fn is_beyond_repair(
     access: &ClusterAccess,
     shard: ShardId,
@@ -199,8 +199,8 @@ pub(in crate::cluster) fn is_beyond_repair(
         && block_in_place(|| access.reader.is_damaged(shard, vault))
 }
 
-/// The epoch in which a shard was to adopt a vault that it never can. It counts as adopted, because nothing else would end
-/// the hand-over; but only when `_system` no longer takes it for a lost one, which the shard would create again.
+/// The owner epoch of an adoption that the shard can never perform. It counts as done, because nothing else would end
+/// the move. This applies only once `_system` no longer considers the vault lost, or the shard would create it again.
 pub(in crate::cluster) fn given_up_epoch(
     access: &ClusterAccess,
     shard: ShardId,
@@ -228,13 +228,13 @@ mod tests {
     const RECOVERY: RecoveryEntity =
         RecoveryEntity { shard: SHARD, replica_id: ReplicaId(7), epoch: 3, log_epoch: 9 };
 
-    /// The row of a vault of a shard in epoch 4.
+    /// A vault row at owner epoch 4.
     fn row_of(owner: u64, is_released: bool) -> VaultRow {
         VaultRow { is_released, ..vault_row(owner, 4) }
     }
 
     #[test]
-    fn a_vault_that_another_shard_released_is_adopted_as_it_is_here() {
+    fn adoption_of_released_vault_uses_local_tip() {
         let row = row_of(1, true);
         let released = Some(ReleasedTip { height: row.height, block_hash: row.block_hash });
         let adopt = AdoptVault { released, log_epoch: 9 };
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vault_that_its_shard_kept_goes_through_every_epoch_of_the_shard() {
+    fn adoption_of_kept_vault_steps_through_every_own_epoch() {
         let back = AdoptVault { released: None, log_epoch: 9 };
         for is_released in [false, true] {
             let row = row_of(2, is_released);
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn only_vaults_that_the_shard_lacks_and_cannot_adopt_are_given_up() {
+    fn adoption_is_given_up_only_if_missed_and_impossible() {
         let is_unadoptable =
             |row, shard, epoch| is_unadoptable(&row, &entity(shard, epoch), &RECOVERY);
         assert!(is_unadoptable(row_of(1, false), 2, 5), "the other shard never released it here");
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn only_later_epochs_of_the_shard_itself_are_missed() {
+    fn adoption_is_missed_only_for_later_epoch_of_own_shard() {
         let row = row_of(1, true);
         let is_missed = |row, shard, epoch| is_missed(row, &entity(shard, epoch), SHARD);
         assert!(is_missed(Some(&row), 2, 5) && is_missed(None, 2, 1));

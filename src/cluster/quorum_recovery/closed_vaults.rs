@@ -1,6 +1,6 @@
-//! Which vaults of a shard that lost its majority still wait for their recovery blocks.
+//! Checks whether vaults of a recovered shard still wait for their recovery blocks.
 //!
-//! Owns the question to the replica here. Must never open a vault; `reopening` does.
+//! It only reads the local replica; `reopening` opens the vaults.
 
 use ledger_proof::system_entity::RecoveryEntity;
 use ledger_shard::{VaultRow, VaultStatus};
@@ -9,7 +9,7 @@ use ledger_types::ShardId;
 use super::recovery_of;
 use crate::cluster::ClusterAccess;
 
-/// The epoch of the shard's recovery, if no vault of the replica here is closed any more; 0 otherwise.
+/// The epoch of the shard's recovery if all vaults of the local replica are reopened; 0 otherwise.
 pub(in crate::cluster) fn reopened_epoch(access: &ClusterAccess, shard: ShardId) -> u64 {
     let Some(recovery) = recovery_of(access, shard) else { return 0 };
     let status = access.shards.status(shard);
@@ -19,7 +19,7 @@ pub(in crate::cluster) fn reopened_epoch(access: &ClusterAccess, shard: ShardId)
     if has_begun && is_reopened() { recovery.epoch } else { 0 }
 }
 
-/// True if no vault of the replica here waits for its recovery block, except those that cannot get one.
+/// True if no local vault waits for its recovery block, except corrupt ones, which cannot get one.
 fn is_reopened(access: &ClusterAccess, recovery: &RecoveryEntity) -> bool {
     access.reader.owned_rows(recovery.shard).is_ok_and(|rows| {
         let mut closed = rows.iter().filter(|(_, row)| is_closed(row.as_ref(), recovery));
@@ -27,7 +27,7 @@ fn is_reopened(access: &ClusterAccess, recovery: &RecoveryEntity) -> bool {
     })
 }
 
-/// True of a vault that waits for its recovery block.
+/// True if the vault waits for its recovery block.
 pub(super) fn is_closed(row: Option<&VaultRow>, recovery: &RecoveryEntity) -> bool {
     row.is_some_and(|row| {
         row.status == VaultStatus::Recovering && row.log_epoch == recovery.log_epoch

@@ -1,7 +1,7 @@
-//! The vaults of a shard that went on with one replica: each gets a recovery block and the next epoch of its log.
+//! Reopens the vaults of a recovered shard: each gets a recovery block and a new log epoch.
 //!
-//! Owns the steps, which the shard's leader takes. Must never open a vault before `_system` names its new epoch: clients
-//! would find a log that they do not expect.
+//! The shard's leader runs these steps. A vault is opened only after `_system` has recorded its new log epoch, or
+//! clients would find a log that they do not expect.
 
 use ledger_proof::system_entity::{RecoveryEntity, SystemEntity as _, VaultState};
 use ledger_proto::internal::{DescribedReplica, ProposeOutcome};
@@ -24,23 +24,23 @@ use crate::cluster::described::{VaultStep, are_taken, do_next_voters_confirm};
 use crate::cluster::hand_over::catch_up;
 use crate::shards::propose_to_vault;
 
-/// Who restores vaults, for their recovery blocks.
+/// The actor that is recorded in recovery blocks.
 const WHO: &str = "recover-quorum";
 
-/// Opens the vaults that are still closed, and ends the recovery if there is none left. What fails is found again.
+/// Opens the vaults that are still closed, and ends the recovery once none is left. The next call retries any failure.
 pub(super) async fn reopen(access: &ClusterAccess, recovery: &RecoveryEntity) {
     let shard = recovery.shard;
-    // Asked first: the vaults of a hand-over that has ended are among those that are found then.
+    // Check this first, so that the vaults of a move that has ended are among those found below.
     let is_moving = hands_over(access, shard);
     if let Err(problem) = catch_up(access, shard).await {
-        debug!(shard = shard.0, problem, "the vaults of a shard are not opened again yet");
+        debug!(shard = shard.0, problem, "failed to catch up before reopening vaults; will retry");
         return;
     }
     let read = |adopted| tokio::task::block_in_place(|| Found::read(access, recovery, adopted));
     let found = match adopt_missed(access, recovery).await.and_then(read) {
         Ok(found) => found,
         Err(error) => {
-            warn!(shard = shard.0, %error, "the vaults of a shard cannot be opened again");
+            warn!(shard = shard.0, %error, "failed to reopen the vaults of a recovered shard");
             return;
         }
     };
@@ -62,12 +62,12 @@ pub(super) async fn reopen(access: &ClusterAccess, recovery: &RecoveryEntity) {
         info!(
             shard = shard.0,
             vaults = found.closed.len(),
-            "a shard that lost its majority is in use again"
+            "completed quorum recovery; shard is available again"
         );
     }
 }
 
-/// True if the shard gives vaults away or gets some, as far as is known here.
+/// True if the shard is the source or target of a vault move, according to the cached metadata.
 fn hands_over(access: &ClusterAccess, shard: ShardId) -> bool {
     let records = access.directory.copy.hand_overs();
     records
@@ -75,8 +75,8 @@ fn hands_over(access: &ClusterAccess, shard: ShardId) -> bool {
         .any(|record| HandOverEntity::decode(record).map_or(true, |record| record.involves(shard)))
 }
 
-/// True if most voters of the shard confirm what a step says: that they have the vaults that get their next epoch, or at the
-/// end that none is closed any more. After the end nobody would open one.
+/// True if a quorum of the shard's voters confirms the step: that they have the listed vaults or, for the last step,
+/// that no vault is still closed. Nothing would open a vault after the last step.
 pub(in crate::cluster) async fn is_confirmed(
     access: &ClusterAccess,
     reopen: &ReopenVaults,
@@ -102,13 +102,13 @@ pub(in crate::cluster) async fn is_confirmed(
     true
 }
 
-/// The vaults that a shard has and `_system` must hear of: the others count as lost at the end.
+/// The shard's vaults that must be reported to `_system`. All others count as lost when the recovery ends.
 struct Found {
-    /// Those that wait for their recovery blocks.
+    /// Vaults that wait for their recovery blocks.
     closed: Vec<(VaultRef, VaultRow)>,
-    /// Others whose next epoch `_system` does not name yet: they get the blocks of a snapshot, are new, or cannot be read.
+    /// Other vaults whose new log epoch is not in `_system` yet: they are being restored, are new, or are unreadable.
     unnamed: Vec<VaultRef>,
-    /// The shard has yet to adopt some.
+    /// True if some adoptions are still pending.
     is_unfinished: bool,
 }
 
@@ -128,7 +128,7 @@ impl Found {
         for (vault, row) in access.reader.owned_rows(recovery.shard)? {
             match row {
                 Some(row) if is_closed(Some(&row), recovery) => found.closed.push((vault, row)),
-                // Deleted before the loss.
+                // Deleted before the quorum was lost.
                 Some(row) if row.log_epoch != log_epoch => {}
                 _ if is_named(vault) => {}
                 _ => found.unnamed.push(vault),
@@ -141,13 +141,13 @@ impl Found {
     }
 }
 
-/// Changes `_system`. False if it is to be tried again.
+/// Proposes the step to `_system`. Returns false if it must be retried.
 async fn command(access: &ClusterAccess, reopen: ReopenVaults) -> bool {
     let entry = system_entry(&SystemCommand::ReopenVaults(reopen));
     propose_anywhere(access, ShardId::SYSTEM, entry).await == ProposeOutcome::Applied
 }
 
-/// Opens vaults, all at once. False if one has to be tried again.
+/// Opens vaults concurrently. Returns false if one must be retried.
 async fn open(
     access: &ClusterAccess,
     recovery: &RecoveryEntity,
@@ -158,7 +158,7 @@ async fn open(
             let is_damaged = access.reader.is_damaged(recovery.shard, *vault);
             if is_damaged {
                 // A command for it would stop the whole shard.
-                error!(%vault, "a vault is damaged, and stays closed");
+                error!(%vault, "vault is corrupt and stays closed");
             }
             !is_damaged
         };
@@ -169,13 +169,13 @@ async fn open(
         let (access, recovery) = (access.clone(), *recovery);
         proposals.spawn(async move {
             let Some((kind, body)) = last_step(&access, &recovery, vault, &row).await else {
-                warn!(%vault, "nobody says yet whether a vault was deleted, so it stays closed");
+                warn!(%vault, "failed to look up whether vault was deleted; it stays closed for now");
                 return false;
             };
             match propose_to_vault(&access.shards, vault, &row, kind, &body).await {
                 Ok(CommandResult::Restored(Ok(_)) | CommandResult::VaultDeleted) => true,
                 other => {
-                    warn!(%vault, ?other, "a vault is not open again yet");
+                    warn!(%vault, ?other, "failed to reopen vault; will retry");
                     false
                 }
             }
@@ -184,8 +184,8 @@ async fn open(
     proposals.join_all().await.into_iter().all(|is_open| is_open)
 }
 
-/// The command that ends the recovery of a vault: the surviving replica may not have heard that the vault was deleted.
-/// `None` if that cannot be found out now.
+/// The command that ends a vault's recovery: a recovery block, or a seal if the surviving replica missed the vault's
+/// deletion. `None` if the vault's state cannot be looked up now.
 async fn last_step(
     access: &ClusterAccess,
     recovery: &RecoveryEntity,

@@ -1,7 +1,7 @@
-//! What is left of shards that lose their majority, and the replica of each that has most.
+//! Finds the shards that have lost their quorum, and picks the surviving replica from which each one recovers.
 //!
-//! Owns that choice: as in an election of raft, the later last term wins, then the longer log. Such a replica has every
-//! committed entry that any survivor has. Must never choose while a surviving node does not answer.
+//! As in a Raft election (Raft paper, section 5.4.1), the later last term wins, then the longer log. That replica has
+//! every committed entry that any survivor has. No choice is made while a surviving node is unresponsive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::cluster::majority::VoterSets;
 use crate::membership::{PeerState, gone_after};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Pause between checks whether this node leads the directory.
+/// Interval between checks whether this node has become the leader of `_system`.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A replica that is left of a shard.
+/// A surviving replica of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Survivor {
     /// Term and index of the last entry of its log.
@@ -36,17 +36,17 @@ pub struct Survivor {
     pub node: NodeId,
 }
 
-/// A shard without a majority.
+/// A shard that has lost its quorum.
 #[derive(Clone, Debug)]
 pub struct LostShard {
     /// Its entity in `_system`.
     pub entity: Arc<ShardEntity>,
-    /// What is left of it, at least one replica: the one that goes on comes first.
+    /// The surviving replicas, most up-to-date first. Never empty.
     pub survivors: Vec<Survivor>,
 }
 
-/// The shards that have no majority without the nodes in `lost`. Errors: a node in `lost` answers, another one does not, or
-/// nothing is left of a shard.
+/// The shards that have no quorum without the nodes in `lost`. Errors if a node in `lost` responds, another node does
+/// not, or a shard has no surviving replica.
 pub async fn lost_shards(
     access: &ClusterAccess,
     lost: &BTreeSet<NodeId>,
@@ -85,7 +85,7 @@ pub async fn lost_shards(
     shards.into_iter().map(lost_shard).collect()
 }
 
-/// A replica that can go on: one with a state.
+/// The replica as a survivor; `None` if it has no state.
 fn survivor(node: NodeId, found: &DescribedReplica) -> Option<Survivor> {
     (found.last_term > 0).then_some(Survivor {
         last: (found.last_term, found.last_index),
@@ -97,7 +97,7 @@ fn survivor(node: NodeId, found: &DescribedReplica) -> Option<Survivor> {
 
 type Described = Option<Vec<(ShardId, DescribedReplica)>>;
 
-/// What each node has of its shards; `None` for one that does not answer.
+/// Requests the replica states of each node; `None` for a node that does not respond.
 async fn describe_all(
     access: &ClusterAccess,
     wanted: BTreeMap<NodeId, Vec<ShardId>>,
@@ -119,7 +119,7 @@ async fn describe_all(
     answers.join_all().await
 }
 
-/// Errors unless those who do not answer are the nodes in `lost`, and nobody else. Removed nodes need not be named.
+/// Errors unless the unresponsive nodes are exactly those in `lost`. Removed nodes need not be listed.
 fn check_lost(
     lost: &BTreeSet<NodeId>,
     is_removed: impl Fn(NodeId) -> bool,
@@ -136,8 +136,9 @@ fn check_lost(
     Ok(())
 }
 
-/// Lets this node's replica of `_system` go on alone, and waits until it leads. Errors: most voters are there without the
-/// nodes in `lost`, one of these is there or was a moment ago, another node does not answer, or another replica is to go on.
+/// Forces the local replica of `_system` to become its only voter, and waits until it leads. Errors if a quorum exists
+/// without the nodes in `lost`, one of them was recently reachable, another node does not respond, or another replica
+/// is more up-to-date.
 pub async fn recover_directory(
     access: &ClusterAccess,
     peers: &PeerState,
@@ -173,13 +174,13 @@ pub async fn recover_directory(
         if entity.as_ref().is_none_or(|entity| VoterSets::of(entity).has_majority(&alive)) {
             return Err(refused);
         }
-        // All nodes find the same one, even if two replicas have the same log: both would go on otherwise.
+        // Ties are broken deterministically, or two replicas with the same log would both continue.
         match survivors.iter().max() {
             Some(best) if best.node == own => {}
             Some(best) => return Err(PlanRefusal::OtherKnowsMore { shard, node: best.node }),
             None => return Err(PlanRefusal::ShardLost { shard }),
         }
-        // The answers may have taken a while, and the others may have come back and elected a leader.
+        // Check again: while the responses were collected, the other voters may have returned and elected a leader.
         if access.shards.status(shard).is_none_or(|status| status.leader.is_some()) {
             return Err(refused);
         }
@@ -203,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_who_do_not_answer_are_named_and_nobody_else() {
+    fn lost_nodes_must_match_unresponsive_nodes() {
         let answers = [(NodeId(1), Some(Vec::new())), (NodeId(2), None), (NodeId(3), None)];
         let check = |lost: &[u64]| {
             let lost = lost.iter().copied().map(NodeId).collect();

@@ -1,8 +1,8 @@
-//! Makes the members of shards match the cluster metadata, one step at a time.
+//! Reconciles the Raft membership of shards with the cluster metadata, one step at a time.
 //!
-//! Owns collecting the input of [`next_step`] and passing its result to whatever executes it. Must never remember a
-//! step: a lost one is derived again. Nor may it rely on members that `_system` has not confirmed: a node could make
-//! itself the leader of a damaged replica.
+//! This module collects the input of [`next_step`] and executes its result. It keeps no state, so a lost step is simply
+//! derived again. It acts only on membership that `_system` has confirmed, or a peer could forge metadata to become the
+//! leader of a corrupt replica.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::cluster::bundle_link::{first_unlinked, make_link};
 use crate::cluster::commands::{propose_anywhere, system_entry};
 use crate::cluster::side_tasks::SideTasks;
 
-/// Begins replacements that are due. Only for the node that leads the metadata shard.
+/// Starts the replica replacements that are due. Must be called on the leader of `_system`.
 pub(super) async fn replace_replicas(access: &ClusterAccess) -> Backlog {
     let directory = &access.directory.copy;
     let plan = plan_replacements(&directory.nodes(), &directory.shards());
@@ -32,16 +32,16 @@ pub(super) async fn replace_replicas(access: &ClusterAccess) -> Backlog {
     }
     for replacement in plan {
         let Replacement { shard, epoch, old, node } = replacement;
-        info!(shard = shard.0, old = old.0, node = node.0, "a replica goes to another node");
+        info!(shard = shard.0, old = old.0, node = node.0, "replacing replica of removed node");
         let command = ChangeReplicas { shard, epoch, add: vec![node], remove: vec![old] };
         system(access, &SystemCommand::ChangeReplicas(command)).await;
     }
-    // The next plan needs a copy that includes these.
+    // The next plan needs metadata that includes these changes.
     access.catch_up().await;
     Backlog::Pending
 }
 
-/// Executes the next step of each shard that this node leads: those that wait for the metadata shard in `tasks`.
+/// Executes the next membership step of each locally led shard. Steps that wait for `_system` run in `tasks`.
 pub(super) fn follow_directory(
     access: &ClusterAccess,
     listen_addr: SocketAddr,
@@ -52,7 +52,7 @@ pub(super) fn follow_directory(
     for status in access.shards.statuses() {
         let Some(entity) = directory.shard(status.shard) else { continue };
         if status.is_hibernated && entity.is_changing() {
-            // The shard may be hibernated since the start, and without a leader nothing would change.
+            // The shard may have been hibernated since startup, and a change needs a leader.
             access.shards.wake(status.shard);
             is_changing = true;
         }
@@ -73,7 +73,7 @@ pub(super) fn follow_directory(
                     tasks.begin(subject, report(access.clone(), listen_addr, slow));
                 }
             }
-            Err(error) => warn!(%error, "trust bundles cannot be read; trying again"),
+            Err(error) => warn!(%error, "failed to read trust bundles; retrying"),
         }
     }
     if is_changing {
@@ -84,8 +84,8 @@ pub(super) fn follow_directory(
     backlog
 }
 
-/// Names their members to replicas that lost the state which says who they are: they vote, but follow nobody, and their
-/// shard may have no majority. Members that are not certain are confirmed in `tasks` first.
+/// Restores the member list of replicas that lost it to corruption. Such a replica votes but follows no leader, so its
+/// shard may have no quorum. Unconfirmed membership is first confirmed in `tasks`.
 pub(super) fn name_members(access: &ClusterAccess, tasks: &mut SideTasks<Subject>) -> Backlog {
     let directory = &access.directory.copy;
     let mut backlog = Backlog::None;
@@ -113,18 +113,18 @@ fn is_unaware(status: &ReplicaStatus) -> bool {
     status.is_damaged && !status.is_hibernated && status.voters.is_empty()
 }
 
-/// True if `_system` has given the shard these members. A copy from another node is only that node's claim, which could
-/// otherwise give itself the shard.
+/// True if this membership is known to come from `_system`. Metadata from a peer is unverified, and the peer could
+/// otherwise assign the shard to itself.
 pub(super) fn is_certain(access: &ClusterAccess, entity: &ShardEntity) -> bool {
     access.directory.copy.holds_all_vaults()
         || access.confirmed.knows(&shard_key(entity.id), &entity.encode())
 }
 
-/// Asks the voters of `_system` whether it has. The next check finds what they said.
+/// Confirms the membership with the voters of `_system`. The result is cached for the next check.
 pub(super) async fn confirm(access: ClusterAccess, entity: Arc<ShardEntity>) {
     let (shard, epoch) = (entity.id.0, entity.epoch);
     if !access.had(&shard_key(entity.id), &entity.encode()).await {
-        debug!(shard, epoch, "the members of a shard are not confirmed");
+        debug!(shard, epoch, "failed to confirm shard membership with the voters of _system");
     }
 }
 
@@ -133,7 +133,7 @@ fn needs_links(entity: &ShardEntity) -> bool {
     entity.id == ShardId::SYSTEM && entity.is_changing()
 }
 
-/// A step that must be reported to the metadata shard.
+/// A step that waits for `_system`.
 enum SlowStep {
     StoreLink(u64),
     Finish(Arc<ShardEntity>),
@@ -147,10 +147,10 @@ fn take(
     unlinked: Option<u64>,
 ) -> Option<SlowStep> {
     let shard = entity.id;
-    debug!(shard = shard.0, ?step, "a step towards the members of the directory");
+    debug!(shard = shard.0, ?step, "executing membership change step");
     let change = match step {
         Step::StoreLink => {
-            let sequence = unlinked.expect("a step is only asked for when a link is missing");
+            let sequence = unlinked.expect("this step is only chosen when a link is missing");
             return Some(SlowStep::StoreLink(sequence));
         }
         Step::Transfer(to) => {
@@ -183,7 +183,7 @@ async fn store_link(access: &ClusterAccess, listen_addr: SocketAddr, sequence: u
             let command = SystemCommand::StoreBundleLink(StoreBundleLink { sequence, link });
             system(access, &command).await;
         }
-        Err(error) => warn!(sequence, %error, "no link to a trust bundle yet; trying again"),
+        Err(error) => warn!(sequence, %error, "failed to create trust bundle link; retrying"),
     }
 }
 
@@ -192,11 +192,11 @@ async fn finish(access: &ClusterAccess, entity: &ShardEntity) {
     let command = SystemCommand::FinishChange(FinishChange { shard, epoch });
     match propose_anywhere(access, ShardId::SYSTEM, system_entry(&command)).await {
         ProposeOutcome::Applied => {
-            info!(shard = shard.0, epoch, "a shard has its new replicas");
+            info!(shard = shard.0, epoch, "completed shard membership change");
             access.wait_for_change().await;
         }
         // The next check finds out whether it must be reported again.
-        outcome => debug!(shard = shard.0, ?outcome, "the end of a change is not recorded yet"),
+        outcome => debug!(shard = shard.0, ?outcome, "failed to record completed membership change; will retry"),
     }
 }
 

@@ -1,9 +1,8 @@
-//! Destroys the replicas that were removed from this node, and tells `_system` which are destroyed.
+//! Garbage collection of replicas that were removed from this node.
 //!
-//! Owns which tombstones of the metadata were acted on. Must never destroy a replica without a tombstone for exactly
-//! its ID, nor because a single node says that there is one: a copy of the metadata that comes from another node only
-//! says what to ask the voters of `_system`. A tombstone that they once wrote stays true. Must never report a replica
-//! that still has rows here: nothing else would delete them.
+//! A replica is destroyed only if a quorum of `_system` confirms a tombstone for exactly its ID; metadata from a single
+//! peer is not enough. A tombstone stays valid once it is written. A replica is reported as destroyed only after all
+//! its rows are gone, because nothing would delete them once the tombstone is removed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,25 +20,25 @@ use crate::cluster::ClusterAccess;
 use crate::cluster::commands::{propose_anywhere, system_entry};
 use crate::cluster::described::SHARDS_DESCRIBED_MAX;
 
-/// Pause before the voters are asked again for a tombstone that they did not confirm.
+/// Delay before an unconfirmed tombstone is checked with the voters again.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// The replicas of this node that were removed from their shards.
+/// Destroys the local replicas that were removed from their shards.
 pub struct RemovedReplicas {
     access: ClusterAccess,
     store: Arc<Store>,
-    /// Replicas that are being destroyed or are gone. They never come back, because their IDs are not used again.
+    /// Replicas whose destruction has started. Replica IDs are never reused.
     destroyed: BTreeSet<ReplicaId>,
 }
 
 impl RemovedReplicas {
-    /// Those of the node with this store.
+    /// Creates the service for the node with this store.
     pub fn new(access: ClusterAccess, store: Arc<Store>) -> RemovedReplicas {
         RemovedReplicas { access, store, destroyed: BTreeSet::new() }
     }
 
-    /// Begins to destroy each replica once its tombstone is confirmed, for as long as the node runs. The next start
-    /// continues, and finds the tombstone again if it comes before the first step.
+    /// Destroys each replica once its tombstone is confirmed, for as long as the node runs. After a restart, an
+    /// interrupted destruction resumes, or the tombstone is found again.
     pub async fn run(mut self) {
         let mut revisions = self.access.directory.subscribe();
         loop {
@@ -52,13 +51,13 @@ impl RemovedReplicas {
                 let (shard, replica_id) = (stone.shard.0, stone.replica_id.0);
                 info!(
                     shard,
-                    replica_id, "this replica was removed from its shard; it is being destroyed"
+                    replica_id, "destroying replica that was removed from its shard"
                 );
                 self.destroyed.insert(stone.replica_id);
                 self.access.shards.destroy(stone.shard, stone.replica_id);
             }
             if is_open {
-                // Not with each change of the directory: every question costs the voters a signature.
+                // Do not retry on every metadata change, because each confirmation costs the voters a signature.
                 tokio::time::sleep(RETRY_PAUSE).await;
             } else if revisions.changed().await.is_err() {
                 return;
@@ -66,7 +65,7 @@ impl RemovedReplicas {
         }
     }
 
-    /// The tombstones of replicas that are still here, according to this node's copy of the metadata.
+    /// The tombstones of replicas that still exist locally, according to the cached metadata.
     fn tombstones(&self) -> Vec<TombstoneEntity> {
         let node = self.access.identity.node;
         let mut stones = self.access.directory.copy.tombstones_on(node);
@@ -78,23 +77,23 @@ impl RemovedReplicas {
         stones
     }
 
-    /// True if a majority of the voters of `_system` wrote the tombstone.
+    /// True if a quorum of `_system` wrote the tombstone.
     async fn is_confirmed(&self, stone: &TombstoneEntity) -> bool {
         let key = tombstone_key(stone.shard, stone.replica_id);
         let is_confirmed = self.access.had(&key, &stone.encode()).await;
         if !is_confirmed {
             let (shard, replica_id) = (stone.shard.0, stone.replica_id.0);
-            warn!(shard, replica_id, "it is not proved that this replica was removed; it stays");
+            warn!(shard, replica_id, "failed to verify replica tombstone; keeping the replica");
         }
         is_confirmed
     }
 }
 
-/// The replicas with a tombstone that are not here any more, as many as one report may have.
+/// The replicas with a tombstone that no longer exist locally, up to the limit of one report.
 pub(super) fn destroyed(access: &ClusterAccess, store: &Store) -> Vec<(ShardId, ReplicaId)> {
     let node = access.identity.node;
     let stones = access.directory.copy.tombstones_on(node);
-    // Rows that cannot be read may still be there.
+    // Unreadable rows may still exist.
     let is_destroyed = |stone: &TombstoneEntity| match replica_here(store, node, stone.shard) {
         Some(replica_id) => replica_id != stone.replica_id,
         None => is_gone(store, stone.shard),
@@ -112,6 +111,6 @@ pub(super) async fn report(access: ClusterAccess, replicas: Vec<(ShardId, Replic
             access.wait_for_change().await;
         }
         // The next check reports it again.
-        outcome => debug!(?outcome, "the directory still has tombstones of destroyed replicas"),
+        outcome => debug!(?outcome, "failed to remove tombstones of destroyed replicas; will retry"),
     }
 }

@@ -1,6 +1,6 @@
-//! Creation and deletion of vaults: the steps in their shards that follow from the cluster metadata.
+//! Creates and deletes vaults in their shards, as the cluster metadata requires.
 //!
-//! Owns one task for each shard with such vaults, so that a shard without a quorum delays only its own.
+//! Each shard with pending vaults has its own task, so that a shard without a quorum delays only its own vaults.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,24 +21,24 @@ use crate::cluster::described::{VaultStep, are_taken};
 use crate::cluster::feature_level::is_elastic;
 use crate::cluster::side_tasks::SideTasks;
 
-/// First pause before a failed step is retried; it doubles each time.
+/// Initial retry backoff of a failed step; it doubles with each attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-/// Attempts before the shard's vaults are looked up again.
+/// Maximum number of retries before the shard's pending vaults are looked up again.
 const ATTEMPTS_MAX: u32 = 8;
-/// Pause before that if a step was refused: the next attempt may end the same way.
+/// Delay before that lookup if a step was rejected, because the next attempt will probably be rejected too.
 const REFUSED_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
-    /// Or it is no longer this shard's.
+    /// The step was applied, or the vault no longer belongs to this shard.
     Taken,
     /// The vault's shard could not apply it yet.
     Failed,
-    /// The vault is damaged, for example. It holds up no other.
+    /// The step was rejected, for example because the vault is corrupt. Other vaults proceed.
     Refused,
 }
 
-/// Starts a task for every shard whose vaults wait for a step, unless it has one.
+/// Starts a task for every shard with pending vaults, unless one is already running.
 pub(super) fn begin(tasks: &mut SideTasks<ShardId>, access: &ClusterAccess, directory: &Directory) {
     let mut waiting: BTreeMap<ShardId, Vec<VaultEntity>> = BTreeMap::new();
     for vault in directory.pending() {
@@ -70,12 +70,12 @@ async fn see_to(access: ClusterAccess, vaults: Vec<VaultEntity>) {
     if is_refused {
         tokio::time::sleep(REFUSED_PAUSE).await;
     }
-    // The next check needs a copy that includes these steps.
+    // The next check needs metadata that includes these steps.
     access.catch_up().await;
 }
 
-/// Takes the next step of a vault's creation or deletion: its shard makes the first block, or accepts no more writes, and
-/// that is reported to the metadata shard.
+/// Runs the next step of a vault's creation or deletion: its shard writes the first block or seals the vault, and the
+/// result is recorded in `_system`.
 async fn take_step(access: &ClusterAccess, entity: &VaultEntity) -> Step {
     let VaultEntity { vault, shard, owner_epoch, .. } = *entity;
     let (kind, body, report) = match entity.state {
@@ -100,14 +100,14 @@ async fn take_step(access: &ClusterAccess, entity: &VaultEntity) -> Step {
         }
         ProposeOutcome::NotLeader | ProposeOutcome::Retry => Step::Failed,
         other => {
-            warn!(%vault, ?kind, ?other, "a step of a vault was refused");
+            warn!(%vault, ?kind, ?other, "shard rejected vault creation or deletion step");
             if other == ProposeOutcome::Refused { Step::Refused } else { Step::Taken }
         }
     }
 }
 
 fn first_block(access: &ClusterAccess, entity: &VaultEntity) -> InitVault {
-    // A shard that lost its majority may have lost a vault before its creation was recorded.
+    // A shard that lost its quorum may have lost a vault before its creation was recorded.
     let recoveries = access.directory.copy.recoveries();
     let recovery = recoveries.iter().find(|recovery| recovery.shard == entity.shard);
     let log_epoch = recovery.map_or(0, |recovery| recovery.log_epoch).max(entity.log_epoch);
@@ -115,16 +115,16 @@ fn first_block(access: &ClusterAccess, entity: &VaultEntity) -> InitVault {
 }
 
 async fn propose_step(access: &ClusterAccess, shard: ShardId, command: Vec<u8>) -> ProposeOutcome {
-    // As if the shard's leader had only said so.
+    // Simulates a leader that falsely reports success.
     #[cfg(feature = "failpoints")]
     fail::fail_point!("vaults::made_by_nobody", |_| ProposeOutcome::Applied);
     propose_anywhere(access, shard, command).await
 }
 
-/// True if most voters of the vault's shard show the step that its leader claims: nobody takes it again once `_system`
-/// has recorded it.
+/// True if a quorum of the vault's shard confirms the step that its leader reported. The step is never repeated once
+/// `_system` has recorded it.
 async fn is_shown(access: &ClusterAccess, entity: &VaultEntity) -> bool {
-    // Nodes of the release before cannot say what they have.
+    // Nodes of the previous release do not support this request.
     if !is_elastic(&access.directory.copy) {
         return true;
     }

@@ -1,8 +1,8 @@
 //! Authentication of peers by their registered keys.
 //!
-//! This module is the only place that constructs an [`AuthenticatedPeer`]. Everything that records state about a peer
-//! (boot counter, liveness, address, open streams), signs a refusal for it, or accepts its Raft messages takes that
-//! type, so it cannot be called with what a message merely claims.
+//! Only this module constructs an [`AuthenticatedPeer`]. Everything that records state about a peer (boot counter,
+//! liveness, address, open streams), signs a rejection for it, or accepts its Raft messages takes that type, so it
+//! cannot be called with an unverified identity.
 //!
 //! The key in a message never authenticates a member. It only lets an unknown node that has the join secret trigger a
 //! lookup of its ID at other members.
@@ -19,7 +19,7 @@ use crate::membership::promises::ClusterStanding;
 use crate::membership::proof::{Purpose, Statement};
 use crate::membership::services::{AddressBook, Membership};
 
-/// Which side of the handshake made an introduction.
+/// The side of the handshake that sent an identity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum HandshakeSide<'a> {
     /// The node that connects to this one. Its proof covers a challenge that this process issued.
@@ -57,7 +57,7 @@ impl AuthenticatedPeer {
 }
 
 impl PeerState {
-    /// Authenticates the sender of an introduction. A node that `book` does not know is refused with a retryable reason.
+    /// Authenticates the sender of a handshake. A node that `book` does not know is rejected with a retryable reason.
     pub(super) fn authenticate(
         &self,
         identity: Option<&PeerIdentity>,
@@ -65,7 +65,7 @@ impl PeerState {
         book: &dyn AddressBook,
     ) -> Result<AuthenticatedPeer, Refusal> {
         let Some(identity) = identity else {
-            return Err(self.refusal(RefusalReason::Malformed, "the node does not say who it is"));
+            return Err(self.refusal(RefusalReason::Malformed, "the handshake has no peer identity"));
         };
         self.check_cluster(identity)?;
         let proof = identity.proof.clone().unwrap_or_default();
@@ -110,13 +110,13 @@ impl PeerState {
     fn check_cluster(&self, identity: &PeerIdentity) -> Result<(), Refusal> {
         let refuse = |reason, detail: &str| Err(self.refusal(reason, detail));
         let ClusterStanding::Member(own) = self.standing() else {
-            return refuse(RefusalReason::NotBootstrapped, "this node belongs to no cluster yet");
+            return refuse(RefusalReason::NotBootstrapped, "this node has not joined a cluster yet");
         };
         self.check_protocol(identity.protocol_version)?;
         match peers::cluster("cluster_id", &identity.cluster_id) {
             Ok(Some(cluster)) if cluster == own => Ok(()),
             Ok(_) => {
-                let detail = "the node belongs to another cluster or to none";
+                let detail = "cluster ID mismatch";
                 refuse(RefusalReason::OtherCluster, detail)
             }
             Err(error) => refuse(RefusalReason::Malformed, &error.to_string()),
@@ -131,7 +131,7 @@ impl PeerState {
     ) -> Result<Option<[u8; 32]>, Refusal> {
         let (node, store) = (NodeId(identity.node_id), self.parse_store(&identity.store_id)?);
         if node == NodeId(0) || store == self.local.store {
-            let detail = "the node is this one, or has no number";
+            let detail = "the peer has this node's store ID, or no node ID";
             return Err(self.refusal(RefusalReason::Malformed, detail));
         }
         match book.membership(node) {
@@ -140,7 +140,7 @@ impl PeerState {
                 Ok(book.public_key(node))
             }
             Membership::Member(_) | Membership::Removed(_) => {
-                let detail = "the directory knows that node with another store";
+                let detail = "store ID does not match the one registered for that node";
                 Err(self.refusal(RefusalReason::UnknownStore, detail))
             }
         }
@@ -158,7 +158,7 @@ impl PeerState {
             return Err(self.refusal(RefusalReason::Unproved, detail));
         }
         let Ok(instance) = identity.instance_id.as_slice().try_into() else {
-            return Err(self.refusal(RefusalReason::Malformed, "the process has no id of 16 bytes"));
+            return Err(self.refusal(RefusalReason::Malformed, "instance ID must be 16 bytes"));
         };
         let (store, boots) = (self.parse_store(&identity.store_id)?, identity.boot_counter);
         Ok(AuthenticatedPeer {
@@ -168,8 +168,8 @@ impl PeerState {
         })
     }
 
-    /// Queues a lookup of an unknown node at other members: it may have joined while this node was away. Only the node
-    /// ID is kept, in a bounded queue.
+    /// Queues a lookup of an unknown node at other members, because it may have joined while this node was down. Only
+    /// the node ID is kept, in a bounded queue.
     fn request_lookup(
         &self,
         identity: &PeerIdentity,

@@ -1,4 +1,4 @@
-//! Introductions between nodes: what this node reports about itself, and the admission of an authenticated peer.
+//! The peer handshake: this node's identity, and the admission of an authenticated peer.
 //!
 //! Admission rejects a store that was removed or rolled back, and a copy of a store that another process is using. It
 //! relies on the highest boot counter seen for each store, which is durable.
@@ -20,7 +20,7 @@ use crate::membership::record::{StateError, read_row};
 use crate::membership::services::{AddressBook, Membership, PROTOCOL_VERSION};
 
 impl PeerState {
-    /// How this node introduces itself.
+    /// The identity that this node sends in a handshake.
     pub(crate) fn identity(&self) -> PeerIdentity {
         let inner = self.inner.lock();
         let membership = inner.membership.as_ref();
@@ -69,7 +69,7 @@ impl PeerState {
         match statement.is_signed(public_key, &proof.signature) {
             true => Ok(()),
             false => {
-                let detail = "the node does not show that it holds its key";
+                let detail = "the signature does not match the node's public key";
                 Err(self.refusal(RefusalReason::Unproved, detail))
             }
         }
@@ -81,7 +81,7 @@ impl PeerState {
             return Ok(());
         }
         // A retry helps, so this must not be one of the reasons that make nodes give up.
-        let detail = "the proof is about no challenge that this node has just made";
+        let detail = "the challenge is unknown or has expired";
         Err(self.refusal(RefusalReason::Unspecified, detail))
     }
 
@@ -94,11 +94,11 @@ impl PeerState {
         if self.local.credentials.has_join_secret(statement, proof) {
             return Ok(());
         }
-        let detail = "the node does not show the cluster's join secret (LEDGER_JOIN_SECRET_FILE)";
+        let detail = "missing or invalid join secret (LEDGER_JOIN_SECRET_FILE)";
         Err(self.refusal(RefusalReason::Unproved, detail))
     }
 
-    /// Creates a refusal and counts it.
+    /// Creates a rejection and counts it.
     pub(crate) fn refusal(&self, reason: RefusalReason, detail: impl Into<String>) -> Refusal {
         add(&self.metrics.refusals, 1);
         let inner = self.inner.lock();
@@ -112,7 +112,7 @@ impl PeerState {
         }
     }
 
-    /// Authenticates and admits a node that connects to this one. The refusal is signed if the node is authenticated.
+    /// Authenticates and admits a node that connects to this one. A rejection is signed if the node is authenticated.
     pub(crate) fn check_introduction(
         &self,
         identity: Option<&PeerIdentity>,
@@ -123,7 +123,7 @@ impl PeerState {
         Ok(peer)
     }
 
-    /// Authenticates and admits a node that answers an introduction with this challenge.
+    /// Authenticates and admits a node that responds to a handshake with this challenge.
     pub(crate) fn check_answer(
         &self,
         identity: &PeerIdentity,
@@ -152,7 +152,7 @@ impl PeerState {
             Introduction::Welcome => {}
             Introduction::Copy => return Err(self.copy_refusal(store)),
             Introduction::Wait => {
-                let detail = format!("an earlier process of store {store} is still heard");
+                let detail = format!("an earlier process of store {store} is still connected");
                 return Err(self.refusal(RefusalReason::StillAlive, detail));
             }
         }
@@ -190,19 +190,19 @@ impl PeerState {
         book: &dyn AddressBook,
     ) -> Result<(), Refusal> {
         if matches!(book.membership(peer.node()), Membership::Removed(_)) {
-            let detail = "the node was taken out of the cluster";
+            let detail = "the node was removed from the cluster";
             return Err(self.refusal(RefusalReason::Removed, detail));
         }
         Ok(())
     }
 
-    /// How long this node has heard nothing from a store; measured from its own start if it never did.
+    /// Time since the last message from a store, or since this node's start if there was none.
     pub fn silent_for(&self, store: StoreId) -> Duration {
         self.live.lock().silent_for(store, Instant::now())
     }
 
     fn copy_refusal(&self, store: StoreId) -> Refusal {
-        let detail = format!("another process runs on store {store} or on a copy of it");
+        let detail = format!("another process is running on store {store} or on a copy of it");
         self.refusal(RefusalReason::RolledBack, detail)
     }
 
@@ -211,7 +211,7 @@ impl PeerState {
         if version == PROTOCOL_VERSION {
             return Ok(());
         }
-        let detail = format!("protocol version {version}; this node speaks {PROTOCOL_VERSION}");
+        let detail = format!("unsupported protocol version {version}; this node speaks {PROTOCOL_VERSION}");
         Err(self.refusal(RefusalReason::ProtocolVersion, detail))
     }
 
@@ -220,7 +220,7 @@ impl PeerState {
         read.map_err(|error| self.refusal(RefusalReason::Malformed, error.to_string()))
     }
 
-    /// Checks that a store's boot counter has not gone back, and that no two processes share one. Records nothing.
+    /// Checks that a store's boot counter has not decreased, and that no two processes share one. Records nothing.
     pub(crate) fn check_boots(&self, store: StoreId, seen: SeenBoots) -> Result<(), Refusal> {
         let known = self.highest_boots(&self.inner.lock(), store);
         self.compare_boots(store, seen, known)
@@ -243,11 +243,11 @@ impl PeerState {
         let detail = if boots < known.boots {
             let known = known.boots;
             format!(
-                "store {store} says it was opened {boots} times and was seen at {known}: its disk is \
-                 a copy or went back in time"
+                "store {store} has boot counter {boots}, but was already seen with {known}: its data directory is a \
+                 copy or was rolled back"
             )
         } else if boots == known.boots && is_other(known.instance, seen.instance) {
-            format!("another process was the one that opened store {store} for the {boots}. time")
+            format!("another process already opened store {store} with boot counter {boots}")
         } else {
             return Ok(());
         };

@@ -1,7 +1,6 @@
-//! The process that represents each store of the cluster, and when it was last heard from.
+//! Peer liveness: which process currently represents each store, and when it last sent a message.
 //!
-//! Owns soft state only: the store's boot counter must survive a restart and has a row of its own. Must never read a
-//! clock; callers pass the time.
+//! This is soft state; the boot counters that must survive a restart have their own rows. The caller supplies the time.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -9,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use ledger_types::StoreId;
 
-/// A store that was silent for this long counts as gone. Longer than any election timeout, and than the keep-alive of a
-/// connection that broke silently.
+/// A store that sent nothing for this long counts as down. Longer than any election timeout, and than the keep-alive
+/// timeout that detects a broken connection.
 pub(crate) const SILENCE: Duration = Duration::from_secs(10);
 
-/// How long a store must be silent to be gone for good: [`SILENCE`], unless a test shortens it.
+/// How long a store must be unresponsive to count as lost: [`SILENCE`], unless a test shortens it.
 pub(crate) fn gone_after() -> Duration {
     #[cfg(feature = "failpoints")]
     if let Some(silence) = crate::test_hooks::silence() {
@@ -22,10 +21,10 @@ pub(crate) fn gone_after() -> Duration {
     SILENCE
 }
 
-/// How long a process is refused with `StillAlive` before the refusal counts as final. An earlier process of its own
-/// node would have been silent for [`SILENCE`] by then.
+/// How long `StillAlive` rejections must continue before they count as permanent. An earlier process of the same node
+/// would have exceeded [`SILENCE`] by then.
 pub(crate) const DOUBT_TIME_MAX: Duration = Duration::from_secs(20);
-/// Refusals further apart than this do not belong to the same period.
+/// Rejections that are further apart than this do not count as continuous.
 pub(crate) const DOUBT_GAP_MAX: Duration = Duration::from_secs(5);
 
 /// A process that represents a store.
@@ -34,8 +33,8 @@ pub(crate) struct Speaker {
     pub(crate) store: StoreId,
     /// How many times the store had been opened when the process started.
     pub(crate) boots: u64,
-    /// Drawn at random at its start, to distinguish two processes that run on copies of one data directory and have equal boot
-    /// counters.
+    /// Random ID of the process. It distinguishes two processes that run on copies of one data directory with equal
+    /// boot counters.
     pub(crate) instance: [u8; 16],
 }
 
@@ -45,7 +44,7 @@ struct HeardStore {
     streams_open: usize,
 }
 
-/// The result of an introduction.
+/// The result of a handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Introduction {
     /// The process represents its store from now on.
@@ -56,24 +55,24 @@ pub(crate) enum Introduction {
     Copy,
 }
 
-/// The stores heard from since this process started.
+/// The stores that have contacted this process.
 pub(crate) struct LiveStores {
     began: Instant,
     heard: BTreeMap<StoreId, HeardStore>,
 }
 
 impl LiveStores {
-    /// Starts without any store.
+    /// Creates an empty table.
     pub(crate) fn new(now: Instant) -> LiveStores {
         LiveStores { began: now, heard: BTreeMap::new() }
     }
 
-    /// Handles an introduction.
+    /// Handles a handshake.
     ///
-    /// Two processes with equal boot counters run on copies of one store: the first one heard represents it until it
-    /// was silent for [`SILENCE`]. A higher counter means an ordinary restart, or a copy that was started later. A
-    /// process that ended has closed its streams, or they time out. As long as one of them is open and active, the
-    /// later process has to wait.
+    /// Two processes with equal boot counters run on copies of one store. The first one seen represents the store until
+    /// it has been unresponsive for [`SILENCE`]. A higher counter means an ordinary restart, or a copy that was started
+    /// later. The streams of a process that exited are closed or time out, so the later process must wait while one of
+    /// them is open and active.
     pub(crate) fn introduce(&mut self, speaker: Speaker, now: Instant) -> Introduction {
         let mut streams_open = 0;
         if let Some(known) = self.heard.get(&speaker.store) {
@@ -94,7 +93,7 @@ impl LiveStores {
         Introduction::Welcome
     }
 
-    /// Records that a process that introduced itself has opened a stream.
+    /// Records that an admitted process has opened a stream.
     pub(crate) fn open(&mut self, speaker: Speaker) {
         if let Some(known) = self.heard.get_mut(&speaker.store)
             && known.speaker == speaker
@@ -103,7 +102,7 @@ impl LiveStores {
         }
     }
 
-    /// Records that one of its streams has ended.
+    /// Records that a stream of the process has closed.
     pub(crate) fn close(&mut self, speaker: Speaker) {
         if let Some(known) = self.heard.get_mut(&speaker.store)
             && known.speaker == speaker
@@ -112,7 +111,7 @@ impl LiveStores {
         }
     }
 
-    /// Records a sign of life from an introduced process. False if another one has replaced it since.
+    /// Records a message from an admitted process. Returns false if another process has replaced it.
     pub(crate) fn hear(&mut self, speaker: Speaker, now: Instant) -> bool {
         match self.heard.get_mut(&speaker.store) {
             Some(known) if known.speaker == speaker => {
@@ -123,7 +122,7 @@ impl LiveStores {
         }
     }
 
-    /// How long nothing was heard from a store; measured from the start of this process if nothing ever was.
+    /// Time since the last message from a store, or since the start of this process if there was none.
     pub(crate) fn silent_for(&self, store: StoreId, now: Instant) -> Duration {
         let last = self.heard.get(&store).map_or(self.began, |heard| heard.at);
         now.saturating_duration_since(last)
@@ -141,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_two_processes_with_one_count_speaks_until_it_is_silent() {
+    fn equal_boot_counter_is_rejected_while_first_process_is_alive() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut live = LiveStores::new(begin);
@@ -161,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_start_waits_for_the_streams_of_an_earlier_one_to_end_or_fall_silent() {
+    fn higher_boot_counter_waits_for_earlier_streams_to_close_or_time_out() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let (old, new) = (speaker(3, 1), speaker(4, 2));
@@ -192,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_begins_with_this_process() {
+    fn silence_is_measured_from_process_start() {
         let begin = Instant::now();
         let mut live = LiveStores::new(begin);
         let later = begin + Duration::from_secs(4);

@@ -1,7 +1,7 @@
-//! What this node last registered in `_system` about itself, and whether that is still current.
+//! The address and zone that this node last registered in `_system`, and whether they are still current.
 //!
-//! Owns the row. The node's copy of the metadata may be stale, and only this store may change its own address in the
-//! metadata, so this row is more reliable.
+//! They are kept in a local row. Only this store can change its own address, so the row is more reliable than the
+//! metadata cache, which may be stale.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ impl PeerState {
     }
 
     /// Records the registration that is about to be sent, or that it was accepted. Both are durable before this
-    /// returns, so that after a lost answer this node does not rely on an older registration.
+    /// returns, so that after a lost response this node does not rely on an older registration.
     pub(crate) fn register(&self, is_taken: bool) -> Result<(), StateError> {
         let (address, zone) = (self.local.address.clone(), self.local.zone.clone());
         let registration = Some(Registration { address, zone, is_taken });
@@ -44,7 +44,7 @@ impl PeerState {
         Ok(())
     }
 
-    /// True if the answer names this node's own number and cluster.
+    /// True if the response has this node's own ID and cluster.
     pub(crate) fn is_own_place(&self, joined: &Joined) -> bool {
         let inner = self.inner.lock();
         inner.membership.as_ref().is_some_and(|row| {
@@ -52,7 +52,7 @@ impl PeerState {
         })
     }
 
-    /// Time since another founder last requested the held promise; `Duration::MAX` if none has since the start.
+    /// Time since the proposer last requested the held promise; `Duration::MAX` if it has not since startup.
     pub(crate) fn unasked_for(&self) -> Duration {
         self.inner.lock().asked_at.map_or(Duration::MAX, |at| at.elapsed())
     }

@@ -1,7 +1,7 @@
-//! Whether the cluster rejects this node permanently.
+//! Tracks whether the cluster has rejected this node permanently.
 //!
-//! Owns each `_system` voter's last refusal, and the rule that only a majority of voters can stop a node. Must never
-//! let a single node do so, whether it lies, is damaged or is impersonated by an unknown peer.
+//! Only signed rejections from a quorum of `_system` voters stop a node. A single peer cannot, whether it is dishonest,
+//! corrupt or impersonated.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use crate::membership::proof::{Purpose, Statement};
 use crate::membership::record::StateError;
 use crate::membership::record::{ROW_VOTERS, StoreRejection, Voter, encode_voters};
 
-/// A voter's latest refusal of this node.
+/// A voter's latest rejection of this node.
 struct Rejection {
     reason: RefusalReason,
     first: Instant,
@@ -35,12 +35,12 @@ impl Rejection {
     }
 }
 
-/// The latest refusal of each voter, until that voter accepts the node again.
+/// The latest rejection by each voter, until that voter accepts the node again.
 #[derive(Default)]
 pub(crate) struct Rejections(BTreeMap<StoreId, Rejection>);
 
 impl Rejections {
-    /// Records a voter's refusal; true if it is new.
+    /// Records a voter's rejection. Returns true if it is new.
     fn note(&mut self, voter: StoreId, reason: RefusalReason, now: Instant) -> bool {
         let known = self.0.get(&voter);
         let goes_on = known.filter(|known| {
@@ -64,13 +64,13 @@ impl Rejections {
     }
 }
 
-/// Whether this many are more than half.
+/// True if `count` is more than half of `of`.
 pub(crate) fn is_majority(count: usize, of: usize) -> bool {
     2 * count > of
 }
 
 impl PeerState {
-    /// The voters of `_system` as far as this node knows: from its own replica of `_system`, else the founders.
+    /// The last known voters of `_system`, or the initial members if none are stored.
     pub(crate) fn voters(&self) -> Vec<Voter> {
         let inner = self.inner.lock();
         if !inner.voters.is_empty() {
@@ -96,7 +96,7 @@ impl PeerState {
         Ok(())
     }
 
-    /// The statement that the sender of a refusal signs.
+    /// The statement that the sender of a rejection signs.
     fn refusal_statement(refusal: &Refusal, refused: Speaker) -> Statement {
         Statement::new(Purpose::Refuse, refused.store, &refused.instance)
             .with(&refusal.cluster_id)
@@ -105,8 +105,8 @@ impl PeerState {
             .with(&refusal.reason.to_be_bytes())
     }
 
-    /// Signs a refusal for one process. It must be authenticated: a signature for a claimed identity could be relayed to
-    /// the real one and stop it.
+    /// Signs a rejection of one process. The process must be authenticated: a signature for a claimed identity could be
+    /// relayed to the real process and stop it.
     pub(crate) fn sign_refusal(&self, refusal: Refusal, refused: &AuthenticatedPeer) -> Refusal {
         self.sign_refusal_of(refusal, refused.speaker())
     }
@@ -118,8 +118,8 @@ impl PeerState {
         refusal
     }
 
-    /// Handles a refusal from another node. The node stops for good once a majority of the `_system` voters report that
-    /// its store was removed, or that its disk is a copy or was rolled back. Fewer refusals are logged and counted in
+    /// Handles a rejection by a peer. The node stops permanently once a quorum of `_system` voters reports that its
+    /// store was removed, copied or rolled back. Fewer rejections are logged and counted in
     /// `ledger_peer_rejecting_voters`, and the node keeps retrying.
     pub(crate) fn turned_away(&self, refusal: &Refusal) {
         let ClusterStanding::Member(own) = self.standing() else { return };
@@ -148,7 +148,7 @@ impl PeerState {
             tracing::warn!(
                 node,
                 detail,
-                "a node turns this one away; {count} of {of} voters of the directory do so for good"
+                "peer rejected this node; {count} of {of} voters of _system reject it permanently"
             );
         }
     }
@@ -162,16 +162,16 @@ impl PeerState {
         }
     }
 
-    /// Stops the node for good: its own replica of `_system` says that it was removed.
+    /// Stops the node permanently, because its own replica of `_system` marks it as removed.
     pub(crate) fn leave_as_removed(&self) {
-        let detail = "the directory says so".to_owned();
+        let detail = "the metadata marks it as removed".to_owned();
         if self.fault().is_none() {
             self.leave(StoreRejection { is_removed: true, detail });
         }
     }
 }
 
-/// How long `StillAlive` refusals must continue before they count.
+/// How long `StillAlive` rejections must continue before they count as permanent.
 pub(crate) const fn doubt_time_max() -> Duration {
     DOUBT_TIME_MAX
 }
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn only_voters_count_and_each_once() {
+    fn rejections_count_each_voter_once() {
         let (mut rejections, voters, now) = (Rejections::default(), voters(3), Instant::now());
         assert!(rejections.note(StoreId([2; 16]), RefusalReason::Removed, now));
         assert!(!rejections.note(StoreId([2; 16]), RefusalReason::Removed, now));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubt_counts_once_it_has_lasted_without_a_pause() {
+    fn still_alive_rejection_counts_only_when_continuous() {
         let (mut rejections, voters, begin) = (Rejections::default(), voters(1), Instant::now());
         let mut count = |seconds| {
             let now = begin + Duration::from_secs(seconds);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_more_than_half() {
+    fn majority_is_more_than_half() {
         let majorities = (1..=7).map(|of| (0..=of).find(|count| is_majority(*count, of)));
         assert_eq!(majorities.collect::<Vec<_>>(), [1, 2, 2, 3, 3, 4, 4].map(Some));
     }

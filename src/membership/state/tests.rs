@@ -13,7 +13,7 @@ use crate::transport::test_nodes::{
     MemoryRows, PATIENCE, TestNode, TestSink, introduction, limits, message, pair, voter,
 };
 
-/// Introduces `state` to a node; returns the reason if it is refused.
+/// Performs a handshake of `state` with a node. Returns the reason if it is rejected.
 async fn hello(node: &TestNode, state: &PeerState) -> Option<RefusalReason> {
     node.greet(introduction(node, state, |_| ()).await).await
 }
@@ -30,7 +30,7 @@ async fn stops(state: &PeerState) -> StateError {
 }
 
 #[tokio::test]
-async fn one_of_two_processes_with_one_store_and_count_is_let_in() {
+async fn handshake_admits_one_of_two_processes_with_same_boot_counter() {
     let (first, second) = pair().await;
     let twin = copy(&first, 1);
     assert_eq!(hello(&second, &first.state).await, None);
@@ -38,7 +38,7 @@ async fn one_of_two_processes_with_one_store_and_count_is_let_in() {
     assert_eq!(hello(&second, &twin).await, Some(RefusalReason::RolledBack));
     assert_eq!(hello(&second, &first.state).await, None, "the first one stays");
 
-    // The twin's own transport receives the refusal, and the twin stops for good.
+    // The twin's own transport receives the rejection, and the twin stops permanently.
     let outbound = first.transport(&twin, limits());
     outbound.send(vec![message(1, Lane::Data, 1)]);
     assert!(matches!(stops(&twin).await, StateError::RolledBack { .. }));
@@ -51,7 +51,7 @@ async fn one_of_two_processes_with_one_store_and_count_is_let_in() {
 }
 
 #[tokio::test]
-async fn a_copy_stays_out_when_its_original_is_gone_and_the_others_were_started_again() {
+async fn handshake_rejects_copy_after_peer_restart() {
     let (first, second) = pair().await;
     assert_eq!(hello(&second, &first.state).await, None);
     let twin = copy(&first, 1);
@@ -70,7 +70,7 @@ async fn a_copy_stays_out_when_its_original_is_gone_and_the_others_were_started_
 }
 
 #[tokio::test]
-async fn a_later_start_of_the_store_is_let_in_once_the_earlier_one_is_gone() {
+async fn handshake_admits_restart_once_earlier_process_is_gone() {
     let (first, second) = pair().await;
     let outbound = first.transport(&first.state, limits());
     outbound.send(vec![message(1, Lane::Data, 1)]);
@@ -83,7 +83,7 @@ async fn a_later_start_of_the_store_is_let_in_once_the_earlier_one_is_gone() {
     second.sink.wait("its stream goes on", |sink| sink.messages.lock().len() == 2).await;
     assert_eq!((first.state.fault(), later.fault()), (None, None));
 
-    // Once the original has ended, this is an ordinary restart.
+    // Once the original has exited, this is an ordinary restart.
     outbound.close();
     let let_in = async { while hello(&second, &later).await.is_some() {} };
     tokio::time::timeout(PATIENCE, let_in).await.expect("it is let in");
@@ -92,7 +92,7 @@ async fn a_later_start_of_the_store_is_let_in_once_the_earlier_one_is_gone() {
     assert_eq!(second.sink.messages.lock().len(), 2, "nothing more of it was taken");
 }
 
-/// A signed refusal from one node to another.
+/// A signed rejection of one node by another.
 fn turn_away(by: &TestNode, refused: &PeerState, reason: RefusalReason, cluster: u8) -> Refusal {
     let cluster_id = vec![cluster; 16];
     let detail = "so it says".to_owned();
@@ -101,7 +101,7 @@ fn turn_away(by: &TestNode, refused: &PeerState, reason: RefusalReason, cluster:
 }
 
 #[tokio::test]
-async fn one_voter_of_three_ends_no_node_and_two_do() {
+async fn rejection_stops_node_only_with_quorum() {
     let (first, second) = pair().await;
     let third = TestNode::start(3, 2, MemoryRows::new()).await;
     let voters = [voter(1, &first), voter(2, &second), voter(3, &third)];
@@ -113,7 +113,7 @@ async fn one_voter_of_three_ends_no_node_and_two_do() {
     }
     assert_eq!((first.state.fault(), reported()), (None, 1), "one may lie, as often as it likes");
 
-    // A refusal cannot be forged in another voter's name, and it does not apply to another process.
+    // A rejection cannot be forged in another voter's name, and it does not apply to another process.
     let mut forged = removed(&second);
     forged.store_id = third.state.local().store.0.to_vec();
     first.state.turned_away(&forged);
@@ -134,7 +134,7 @@ async fn one_voter_of_three_ends_no_node_and_two_do() {
 }
 
 #[tokio::test]
-async fn nobody_is_introduced_by_another() {
+async fn handshake_rejects_stolen_or_altered_proof() {
     let (first, second) = pair().await;
     // The first node's identity with a higher boot counter and a proof that was made for something else.
     let mut stolen = introduction(&first, &second.state, |_| ()).await;
@@ -181,7 +181,7 @@ async fn join_signed_with_unregistered_key_changes_nothing() {
 }
 
 #[tokio::test]
-async fn refusal_is_not_signed_for_a_store_that_the_sender_only_claims() {
+async fn rejection_is_not_signed_for_unverified_store() {
     let (first, second) = pair().await;
     // A removed node still has its key, and has seen the identities of running processes.
     second.book.set(NodeId(3), "127.0.0.1:1", Membership::Removed(StoreId([3; 16])));
@@ -194,7 +194,7 @@ async fn refusal_is_not_signed_for_a_store_that_the_sender_only_claims() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_removed_stops_in_the_middle_of_its_stream() {
+async fn rejection_stops_removed_node_mid_stream() {
     let (first, second) = pair().await;
     let outbound = first.transport(&first.state, limits());
     outbound.send(vec![message(1, Lane::Data, 1)]);
@@ -208,7 +208,7 @@ async fn a_node_that_is_removed_stops_in_the_middle_of_its_stream() {
 }
 
 #[tokio::test]
-async fn only_what_members_of_its_own_cluster_say_stops_a_node() {
+async fn rejection_counts_only_from_own_cluster() {
     let (first, second) = pair().await;
     let refusal = |reason, cluster| turn_away(&second, &first.state, reason, cluster);
     first.state.turned_away(&refusal(RefusalReason::Removed, 0xdd));
@@ -235,7 +235,7 @@ async fn only_what_members_of_its_own_cluster_say_stops_a_node() {
 }
 
 #[tokio::test]
-async fn a_store_is_heard_of_when_it_says_hello() {
+async fn handshake_refreshes_liveness() {
     let (first, second) = pair().await;
     let store = first.state.local().store;
     let asked = Instant::now();
@@ -247,7 +247,7 @@ async fn a_store_is_heard_of_when_it_says_hello() {
 }
 
 #[tokio::test]
-async fn a_build_that_does_not_know_the_feature_level_stops_and_does_not_start_again() {
+async fn unsupported_feature_level_stops_node_and_blocks_restart() {
     let (node, _other) = pair().await;
     assert_eq!(node.state.remember_feature_level(1), Ok(()));
     assert_eq!(node.state.fault(), None);
@@ -265,7 +265,7 @@ async fn a_build_that_does_not_know_the_feature_level_stops_and_does_not_start_a
 }
 
 #[tokio::test]
-async fn a_node_says_which_feature_level_it_knows() {
+async fn handshake_reports_supported_feature_level() {
     let (first, mut second) = pair().await;
     let Founder { name, store, public_key, address, zone } = second.state.local().founder();
     let (id, store_id, state) = (NodeId(2), store, NodeState::Active);

@@ -1,7 +1,7 @@
-//! Answers a leader's request for a cosignature.
+//! The cosigner's side: handles a leader's request for a cosignature.
 //!
-//! Owns what a replica checks before it cosigns: the sender, that its own log has this root, and that the log was not
-//! already longer when its ReadIndex round began. Must never cosign something only because the sender claims it.
+//! A replica trusts nothing that the sender claims. It checks that the sender is a member, that its own log has the
+//! same root, and that the log was not already longer when its ReadIndex round began.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl CosignService {
         let rounds = &self.services.read_rounds;
         let round = rounds.recent(&self.services.access.shards, asked.shard, WAIT_MAX).await;
         let round = round.map_err(|refusal| {
-            (Reason::Behind, format!("no quorum confirmed a read round: {refusal:?}"))
+            (Reason::Behind, format!("ReadIndex failed: {refusal:?}"))
         })?;
         let seen = self.read_log(&asked)?;
         if let Err(refused) = check(&asked, &seen, round) {
@@ -61,7 +61,7 @@ impl CosignService {
                 self.services.signer.count_contradiction();
                 error!(
                     vault = %asked.vault, size = asked.size, asked = %asked.root, here = %seen.root,
-                    "another replica shows another history of a vault"
+                    "vault history diverges from the requesting replica's"
                 );
             }
             return Err(refused);
@@ -77,23 +77,23 @@ impl CosignService {
     fn check_sender(&self, asked: &CosignInput) -> Result<(), RefusalText> {
         let own = &self.services.access.identity;
         if asked.cluster != own.cluster {
-            return Err((Reason::OtherCluster, format!("this node is of cluster {}", own.cluster)));
+            return Err((Reason::OtherCluster, format!("this node belongs to cluster {}", own.cluster)));
         }
         let sender = self.services.access.directory.copy.node_of_store(StoreId(asked.store.0));
         match sender.filter(|node| node.state != NodeState::Removed) {
             Some(_) => Ok(()),
-            None => Err((Reason::UnknownStore, "the directory does not know the store".to_owned())),
+            None => Err((Reason::UnknownStore, "the requesting store is not a known member".to_owned())),
         }
     }
 
-    /// The vault's row, if the requested shard owns it here under the same log epoch.
+    /// The vault's local row, if the requested shard owns the vault in the same log epoch.
     fn row(&self, asked: &CosignInput) -> Result<VaultRow, RefusalText> {
         let row = self.services.access.reader.tip(asked.vault).map_err(not_read)?;
         if self.services.quarantine.holds(asked.vault) {
-            return Err((Reason::NoReplica, "the vault is in quarantine here".to_owned()));
+            return Err((Reason::NoReplica, "the local replica of the vault is in quarantine".to_owned()));
         }
         if row.is_released || row.owner != asked.shard || row.log_epoch != asked.log_epoch {
-            let detail = format!("here shard {} owns it, epoch {}", row.owner, row.log_epoch);
+            let detail = format!("local owner is shard {}, log epoch {}", row.owner, row.log_epoch);
             return Err((Reason::NoReplica, detail));
         }
         Ok(row)
@@ -102,7 +102,7 @@ impl CosignService {
     async fn wait_for_size(&self, asked: &CosignInput) -> Result<(), RefusalText> {
         let is_reached = || self.row(asked).map(|row| row.log_size >= asked.size);
         let reached = self.services.blocks.wait_until(asked.vault, is_reached);
-        let behind = |_| (Reason::Behind, "the log here is shorter".to_owned());
+        let behind = |_| (Reason::Behind, "the local log has not reached the requested size".to_owned());
         tokio::time::timeout(WAIT_MAX, reached).await.map_err(behind)?
     }
 
@@ -122,9 +122,9 @@ impl CosignService {
     }
 }
 
-/// Index of the log entry that made a block; 0 if the entry is in another log, whose indexes cannot be compared with this
-/// shard's rounds: that of another shard, or of the cluster from whose snapshot the vault was restored. A restored
-/// vault's log epoch is the second of its restore.
+/// Index of the Raft entry that produced a block. Returns 0 if the entry is in another Raft log, whose indexes are not
+/// comparable: that of another shard, or of the cluster from which the vault was restored. A restored vault's log epoch
+/// is the Unix second of its restore.
 fn entry_index(header: &BlockHeader, owner: ShardId, (applied, log_epoch): (u64, u64)) -> u64 {
     let is_later = header.timestamp_ns / 1_000_000_000 >= log_epoch;
     let is_here = header.shard == owner.0 && header.index <= applied && is_later;
@@ -135,18 +135,18 @@ fn entry_index(header: &BlockHeader, owner: ShardId, (applied, log_epoch): (u64,
 struct LocalLog {
     /// The root at that size.
     root: Digest,
-    /// Index of the log entry that made the block after it, if there is one.
+    /// Index of the Raft entry that produced the next block, if there is one.
     next: Option<u64>,
 }
 
 fn check(asked: &CosignInput, seen: &LocalLog, round: ReadRound) -> Result<(), RefusalText> {
     if seen.root != asked.root {
-        return Err((Reason::Contradiction, format!("the log here has the root {}", seen.root)));
+        return Err((Reason::Contradiction, format!("the local log has root {}", seen.root)));
     }
     match seen.next {
         // Its block was, or may have been, acknowledged before the round began.
         Some(index) if index <= round.index => {
-            Err((Reason::Outdated, "a later block is older than the read round".to_owned()))
+            Err((Reason::Outdated, "a later block was committed before the ReadIndex round".to_owned()))
         }
         _ => Ok(()),
     }
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_index_counts_in_its_own_log_only() {
+    fn entry_index_is_zero_for_other_logs() {
         let index = |shard, index, second: u64| {
             let timestamp_ns = second * 1_000_000_000;
             let position = EntryPosition { shard, term: 6, index, timestamp_ns };
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_is_cosigned_if_it_is_here_and_nothing_older_than_the_round_is_missing() {
+    fn cosign_requires_same_root_and_no_older_missing_block() {
         let asked = CosignInput {
             cluster: ClusterId([1; 16]),
             store: StoreId([2; 16]),

@@ -1,7 +1,6 @@
-//! Collects cosignatures from the other voters of a shard.
+//! The requester's side: collects cosignatures from the other voters of a shard.
 //!
-//! Owns which voters are asked, and when there are enough cosignatures. Must never count a key twice, nor an unverified
-//! signature.
+//! Every cosignature is verified before it counts towards the threshold, and each key counts once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,22 +28,22 @@ use crate::signing::SigningServices;
 use crate::signing::signer::LogHead;
 use crate::transport::channels::NodeChannel;
 
-/// Time limit for collecting enough cosignatures.
+/// Timeout for collecting enough cosignatures.
 const COLLECT_MAX: Duration = Duration::from_millis(1_500);
 const ANSWER_MAX: Duration = Duration::from_millis(1_200);
-/// Time for the other voters once one has later blocks. The next attempt with these is likelier to succeed, if it comes
-/// soon.
+/// Remaining timeout for the other voters once one reports later blocks. A prompt retry with those blocks is more
+/// likely to succeed.
 const OUTDATED_TIME_MAX: Duration = Duration::from_millis(50);
-/// Pause before asking again a voter that was lagging or unreachable.
+/// Retry delay for a voter that was lagging or unreachable.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Too few voters cosigned in time.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Error)]
-#[error("{counted} voters cosigned in time, {required} must")]
+#[error("only {counted} of {required} required voters cosigned in time")]
 pub struct Shortage {
-    /// Voters that did, in the set that came closest to its threshold.
+    /// Number of voters that cosigned, in the set that came closest to its threshold.
     pub counted: usize,
-    /// How many that set requires.
+    /// The threshold of that set.
     pub required: usize,
     /// Voters whose log contradicts this one.
     pub contradicting: usize,
@@ -66,11 +65,11 @@ struct Voter {
     signer: KnownSigner,
 }
 
-/// The voters of a shard, with the rule how many must cosign.
+/// The voters of a shard and their signature threshold.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Voters {
     bundle: Arc<TrustBundle>,
-    /// The new set, and the old one during a change of members.
+    /// The new voter set, and during a membership change also the old one.
     sets: Vec<Vec<Voter>>,
 }
 
@@ -143,8 +142,8 @@ impl Voters {
     }
 }
 
-/// Asks the other voters to cosign a log head that this node signs as well, until every set of voters has reached its
-/// threshold. At the time limit, one set is enough. Returns the verified signature lines.
+/// Asks the other voters to cosign a log head that this node also signs, until every voter set has reached its
+/// threshold. After the timeout, one set is enough. Returns the verified signature lines.
 pub async fn collect(
     services: &SigningServices,
     voters: &Voters,
@@ -166,7 +165,7 @@ pub async fn collect(
     let mut give_up_at = Instant::now() + COLLECT_MAX;
     while !voters.is_enough_for_all(&keys) {
         let Ok(Some(answer)) = timeout_at(give_up_at, asked.join_next()).await else { break };
-        match answer.expect("an asking task neither panics nor is aborted") {
+        match answer.expect("a cosign request task neither panics nor is aborted") {
             VoterAnswer::Line { line, public_key } => {
                 keys.insert(public_key);
                 lines.push(line);
@@ -199,9 +198,9 @@ enum VoterAnswer {
         line: NoteSignature,
         public_key: [u8; 32],
     },
-    /// Its log has a different history.
+    /// The voter's log has a different history.
     Contradiction,
-    /// It had a later block before it could confirm that there was none.
+    /// The voter had a later block before its ReadIndex round began.
     Outdated,
     Nothing,
 }
@@ -224,7 +223,7 @@ async fn ask(
             Err(_) => return VoterAnswer::Nothing,
             Ok(Ok(response)) => response.into_inner().answer,
             Ok(Err(status)) => {
-                debug!(node, %status, "a voter was not reached for a cosignature");
+                debug!(node, %status, "failed to request cosignature");
                 None
             }
         };
@@ -235,7 +234,7 @@ async fn ask(
                     voter.signer.cosignature_line(&checkpoint, time, &signature)
                 });
                 let Some(line) = line else {
-                    warn!(node, "a voter's cosignature does not hold");
+                    warn!(node, "voter returned an invalid cosignature");
                     return VoterAnswer::Nothing;
                 };
                 return VoterAnswer::Line { line, public_key: voter.signer.public_key };
@@ -244,13 +243,13 @@ async fn ask(
                 Reason::Contradiction => {
                     let (origin, size) = (&checkpoint.origin, checkpoint.size);
                     error!(node, %origin, size, detail = refusal.detail,
-                        "a voter does not cosign: it knows another history");
+                        "voter rejected cosign request: its vault history diverges");
                     return VoterAnswer::Contradiction;
                 }
                 Reason::Behind => {}
                 Reason::Outdated => return VoterAnswer::Outdated,
                 reason => {
-                    debug!(node, ?reason, detail = refusal.detail, "a voter does not cosign");
+                    debug!(node, ?reason, detail = refusal.detail, "voter rejected cosign request");
                     return VoterAnswer::Nothing;
                 }
             },
@@ -302,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_the_voters_is_enough_by_default() {
+    fn threshold_defaults_to_majority() {
         let voters = voters(Threshold::Majority, [1, 2, 3]);
         let shortage = |nodes: &[u8]| voters.is_enough_for_one(&keys(nodes));
         assert_eq!(shortage(&[]), Err(Shortage { counted: 0, required: 2, ..Shortage::default() }));
@@ -321,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bundle_says_how_many_must_cosign() {
+    fn threshold_comes_from_trust_bundle() {
         let voters = voters(Threshold::Fixed(3), [1, 2, 3]);
         let shortage = |nodes: &[u8]| voters.is_enough_for_one(&keys(nodes));
         assert_eq!(
@@ -332,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn while_members_change_both_sets_are_wanted_and_one_is_enough() {
+    fn threshold_during_membership_change_prefers_both_sets_and_accepts_one() {
         let voters = voters(Threshold::Majority, [1, 4, 5]);
         assert!(!voters.is_enough_for_all(&keys(&[1, 4])));
         assert_eq!(voters.is_enough_for_one(&keys(&[1, 4])), Ok(()));
@@ -343,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn every_other_voter_is_asked_once() {
+    fn others_lists_each_other_voter_once() {
         let voters = voters(Threshold::Majority, [1, 4, 5]);
         let others = |own| -> Vec<u64> {
             let mut nodes: Vec<u64> =

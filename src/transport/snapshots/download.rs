@@ -1,7 +1,7 @@
-//! The fetch of one snapshot: streams, retries, and passing the pieces to the staging area.
+//! Downloads one snapshot: streams its chunks into the staging area, and resumes after interruptions.
 //!
-//! Owns when an interrupted transfer resumes and when it is abandoned. Must never trust a piece because of its sender:
-//! the staging area checks every byte.
+//! The staging area verifies every byte, so the sender need not be trusted. A download is abandoned after repeated
+//! corrupt chunks, or after a timeout without progress.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -25,24 +25,24 @@ use super::fail_point;
 use super::fetch::{FetchLimits, Links};
 use crate::transport::channels::backoff;
 
-/// Time limit for a connection, and for the first message on a stream.
+/// Timeout for connecting, and for opening a stream.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
-/// After this many rejected pieces, the sender's files are assumed to be damaged.
+/// After this many rejected chunks, the sender's files are assumed to be corrupt.
 const PIECES_REFUSED_MAX: u32 = 3;
-/// Size of a message beyond its piece.
+/// Size of a message in addition to its chunk.
 const OVERHEAD_BYTES: usize = 4096;
 
 /// Why a fetch ended without a verified snapshot.
 #[derive(Debug, Error)]
 pub(super) enum FetchError {
     /// Another fetch replaced it, or the node stops.
-    #[error("it is not wanted any more")]
+    #[error("the fetch was cancelled")]
     Stopped,
-    /// The sender will never send it.
-    #[error("the sender refuses ({}): {}", .0.reason().as_str_name(), .0.detail)]
+    /// The sender rejected the request permanently.
+    #[error("the sender rejected the request ({}): {}", .0.reason().as_str_name(), .0.detail)]
     Refused(FetchRefusal),
     /// Nothing arrived for too long.
-    #[error("nothing came for {seconds} s; the last attempt: {last}")]
+    #[error("no data received for {seconds} s; last error: {last}")]
     Silent {
         /// For how long, in whole seconds.
         seconds: u64,
@@ -52,31 +52,31 @@ pub(super) enum FetchError {
     /// It cannot be stored, or its content is invalid.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// A thread that worked on it ended early.
-    #[error("its work was cut off: {0}")]
+    /// A task of the fetch panicked or was cancelled.
+    #[error("the fetch task failed: {0}")]
     CutOff(#[from] JoinError),
 }
 
 /// Why a stream ended before the last byte.
 #[derive(Debug, Error)]
 pub(super) enum LinkError {
-    #[error("the sender's address is not known")]
+    #[error("the sender's address is unknown")]
     NoAddress,
-    #[error("`{0}` is no address")]
+    #[error("invalid address `{0}`")]
     BadAddress(String),
-    #[error("no connection: {0}")]
+    #[error("failed to connect: {0}")]
     Connect(#[from] tonic::transport::Error),
-    #[error("no answer in time")]
+    #[error("request timed out")]
     TimedOut,
-    #[error("the call failed: {}", .0.message())]
+    #[error("RPC failed: {}", .0.message())]
     Call(#[from] Status),
-    #[error("the sender refuses ({}): {}", .0.reason().as_str_name(), .0.detail)]
+    #[error("the sender rejected the request ({}): {}", .0.reason().as_str_name(), .0.detail)]
     Refused(FetchRefusal),
-    #[error("an answer makes no sense: {0}")]
+    #[error("malformed response: {0}")]
     Malformed(#[from] ConvertError),
-    #[error("a piece was refused: {0}")]
+    #[error("invalid chunk: {0}")]
     Piece(SnapshotError),
-    #[error("the sender ended the stream")]
+    #[error("the sender closed the stream")]
     Ended,
 }
 
@@ -100,12 +100,12 @@ pub(super) struct Download {
     manifest: Box<SnapshotManifest>,
     stopped: watch::Receiver<bool>,
     staging: Option<Staging>,
-    /// When the last piece was accepted.
+    /// When the last chunk was accepted.
     heard_at: Instant,
     /// Attempts since then.
     failures: u32,
     pieces_refused: u32,
-    /// Bytes that are here, for those who ask how far it is.
+    /// Bytes received so far, for progress reports.
     received_bytes: Arc<AtomicU64>,
 }
 
@@ -128,13 +128,13 @@ impl Download {
         }
     }
 
-    /// What is fetched.
+    /// The manifest of the snapshot.
     pub(super) fn manifest(&self) -> &SnapshotManifest {
         &self.manifest
     }
 
-    /// Fetches and verifies the whole snapshot. A file that turns out to be damaged at the end, perhaps one left from
-    /// before a restart, is fetched once more.
+    /// Fetches and verifies the whole snapshot. A file that fails its final checksum, perhaps one left from before a
+    /// restart, is fetched again.
     pub(super) async fn run(mut self, store: Arc<SnapshotStore>) -> Result<(), FetchError> {
         loop {
             match self.run_once(store.clone()).await {
@@ -196,11 +196,11 @@ impl Download {
         let byte = self.bytes_before(place);
         if byte > 0 || self.failures > 0 {
             info!(shard = %self.manifest.shard, snapshot = %self.manifest.id, byte,
-                attempt = self.failures, "going on with a snapshot");
+                attempt = self.failures, "resuming snapshot fetch");
         }
     }
 
-    /// Gives up, or waits until the next attempt.
+    /// Fails the fetch, or backs off before the next attempt.
     async fn classify(&mut self, error: LinkError) -> Result<(), FetchError> {
         if let LinkError::Refused(refusal) = &error {
             match refusal.reason() {
@@ -210,7 +210,7 @@ impl Download {
                 | FetchRefusalReason::Malformed => {
                     return Err(FetchError::Refused(refusal.clone()));
                 }
-                // The sender is alive, but serves other nodes first.
+                // The sender is alive, but busy with other receivers.
                 FetchRefusalReason::Busy => self.heard_at = Instant::now(),
                 _ => {}
             }
@@ -220,9 +220,9 @@ impl Download {
             if !is_senders_fault(&refused) || self.pieces_refused >= PIECES_REFUSED_MAX {
                 return Err(refused.into());
             }
-            warn!(shard = %self.manifest.shard, error = %refused, "a snapshot's piece was refused");
+            warn!(shard = %self.manifest.shard, error = %refused, "rejected snapshot chunk");
         } else {
-            debug!(shard = %self.manifest.shard, %error, "a snapshot's stream broke");
+            debug!(shard = %self.manifest.shard, %error, "snapshot stream failed");
             if self.heard_at.elapsed() >= self.links.limits.silence_max {
                 let seconds = self.heard_at.elapsed().as_secs();
                 return Err(FetchError::Silent { seconds, last: error });
@@ -234,7 +234,7 @@ impl Download {
         self.unless_stopped(tokio::time::sleep(pause)).await
     }
 
-    /// Opens one stream and accepts pieces until the snapshot is complete.
+    /// Opens one stream and accepts chunks until the snapshot is complete.
     async fn attempt(&mut self, place: (u32, u64)) -> Result<(), AttemptError> {
         let links = self.links.clone();
         let (file, offset) = place;
@@ -255,7 +255,7 @@ impl Download {
         }
     }
 
-    /// Passes a piece to the staging area.
+    /// Writes a chunk to the staging area.
     async fn take(&mut self, piece: Piece) -> Result<(), AttemptError> {
         let mut staging = self.staging.take().expect("the staging comes back from every write");
         let writing = tokio::task::spawn_blocking(move || {
@@ -274,12 +274,12 @@ impl Download {
         Ok(())
     }
 
-    /// Waits for the network, unless the fetch is stopped. Work on the staging area is never interrupted: the shard's
-    /// next fetch writes to the same place.
+    /// Awaits network I/O, unless the fetch is cancelled. Work on the staging area is never cancelled, because the
+    /// shard's next fetch writes to the same files.
     async fn unless_stopped<F: Future>(&mut self, work: F) -> Result<F::Output, FetchError> {
         tokio::select! {
             output = work => Ok(output),
-            // If the fetcher is gone, the fetch is stopped as well.
+            // If the fetcher was dropped, the fetch stops as well.
             _ = self.stopped.wait_for(|stopped| *stopped) => Err(FetchError::Stopped),
         }
     }

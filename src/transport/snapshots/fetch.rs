@@ -1,8 +1,7 @@
-//! Schedules snapshot fetches, and keeps senders from releasing a snapshot while it is queued or being verified here, when
-//! no pieces are requested.
+//! Schedules snapshot fetches: `_system` first, then by shard ID, with limited concurrency and at most one per shard.
 //!
-//! Owns the order (`_system` first, then by shard number), the limit on concurrent fetches, and that a shard has at
-//! most one. Called by the driver's thread: must never block it.
+//! While a snapshot is queued or being verified, no chunks are requested, so periodic hold requests keep its sender
+//! from discarding it. The driver's thread calls the fetcher, which therefore never blocks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,17 +30,17 @@ use crate::transport::forwarding_proof::MemberPass;
 /// Limits and timeouts of fetches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FetchLimits {
-    /// Concurrent fetches.
+    /// Maximum number of concurrent fetches.
     pub fetches_max: usize,
-    /// First pause before an interrupted stream is opened again.
+    /// Initial backoff before an interrupted stream is reopened.
     pub backoff_min: Duration,
-    /// Longest pause.
+    /// Maximum backoff.
     pub backoff_max: Duration,
-    /// Time limit for the next piece of an open stream.
+    /// Timeout for the next chunk of an open stream.
     pub piece_wait_max: Duration,
-    /// Pause between hold messages to senders, while their snapshots wait here or are being verified.
+    /// Interval between hold requests to senders, while their snapshots are queued or being verified.
     pub hold_every: Duration,
-    /// A fetch is abandoned after this time without a piece, over any number of streams.
+    /// A fetch is abandoned after this time without a chunk, over any number of streams.
     pub silence_max: Duration,
 }
 
@@ -97,9 +96,9 @@ struct RunningFetch {
 pub struct FetchProgress {
     /// The shard.
     pub shard: ShardId,
-    /// Bytes that are here.
+    /// Bytes received so far.
     pub received_bytes: u64,
-    /// Bytes of the whole snapshot.
+    /// Total size of the snapshot in bytes.
     pub bytes: u64,
 }
 
@@ -123,15 +122,15 @@ pub struct Fetcher {
 }
 
 impl Fetcher {
-    /// A fetcher for this node; `book` knows the senders' addresses, and `pass` proves to them who asks. Must be created inside
-    /// a runtime, which then runs its tasks. Requests wait until [`Fetcher::attach`].
+    /// Creates a fetcher. `book` provides the senders' addresses, and `pass` authenticates this node to them. Must be
+    /// called inside a runtime, which then runs its tasks. Requests wait until [`Fetcher::attach`].
     pub fn new(
         asking: Requester,
         book: Arc<dyn AddressBook>,
         limits: FetchLimits,
         pass: MemberPass,
     ) -> Arc<Fetcher> {
-        assert!(limits.fetches_max > 0, "a fetcher fetches");
+        assert!(limits.fetches_max > 0, "at least one concurrent fetch must be allowed");
         let links = Arc::new(Links { asking, book, limits, pass });
         let (target, queue) = (OnceLock::new(), Mutex::default());
         let shared = FetcherState { links, target, queue, runtime: Handle::current() };
@@ -141,7 +140,7 @@ impl Fetcher {
     /// Sets where snapshots are stored and who is notified when a fetch ends. Called once.
     pub fn attach(&self, store: Arc<SnapshotStore>, reports: Arc<dyn SnapshotReports>) {
         let is_first = self.shared.target.set(Target { store, reports }).is_ok();
-        assert!(is_first, "a fetcher serves one shard");
+        assert!(is_first, "a fetcher must be attached only once");
         let _inside = self.shared.runtime.enter();
         let (fetcher, every) = (Arc::downgrade(&self.shared), self.shared.links.limits.hold_every);
         keep_running("snapshot-holds", move || hold(fetcher.clone(), every));
@@ -158,12 +157,12 @@ impl Fetcher {
         }
     }
 
-    /// Fetches in progress.
+    /// Number of fetches in progress.
     pub fn running(&self) -> usize {
         self.shared.queue.lock().running.len()
     }
 
-    /// How far each fetch in progress is.
+    /// The progress of each running fetch.
     pub fn progress(&self) -> Vec<FetchProgress> {
         let queue = self.shared.queue.lock();
         let running = queue.running.iter().map(|(&shard, one)| FetchProgress {
@@ -211,8 +210,8 @@ impl FetcherState {
         (!queue.is_closed).then_some(wanted)
     }
 
-    /// Drops queued fetches of snapshots that the sender no longer has. One in progress finds out by itself, or is
-    /// complete already.
+    /// Drops queued fetches of snapshots that the sender no longer has. A running fetch detects this itself, or is
+    /// already complete.
     fn lose(&self, lost: &[SnapshotId]) {
         let mut queue = self.queue.lock();
         let gone: Vec<(ShardId, SnapshotId)> = queue
@@ -221,9 +220,9 @@ impl FetcherState {
             .map(|(shard, manifest)| (shard, manifest.id))
             .collect();
         drop(queue);
-        let target = self.target.get().expect("nothing is lost before there is a target");
+        let target = self.target.get().expect("the fetcher is attached");
         for (shard, id) in gone {
-            warn!(%shard, snapshot = %id, "a snapshot went before its turn to be fetched");
+            warn!(%shard, snapshot = %id, "sender discarded snapshot before its fetch started");
             target.reports.fetched(shard, id, false);
         }
     }
@@ -256,7 +255,7 @@ impl FetcherState {
     }
 
     async fn run(self: Arc<Self>, download: Download) {
-        let target = self.target.get().expect("nothing begins before there is a target");
+        let target = self.target.get().expect("the fetcher is attached");
         let manifest = download.manifest();
         let (shard, id, index) = (manifest.shard, manifest.id, manifest.row.applied_index);
         let bytes = manifest.bytes();
@@ -274,10 +273,10 @@ impl FetcherState {
                 info!(%shard, index, snapshot = %id, seconds, "stopped fetching a snapshot");
             }
             Err(error) => {
-                warn!(%shard, index, snapshot = %id, seconds, %error, "a snapshot was not fetched");
+                warn!(%shard, index, snapshot = %id, seconds, %error, "failed to fetch a snapshot");
             }
         }
-        // Nobody waits for the result of a stopped fetch.
+        // The shard does not wait for the result of a cancelled fetch.
         if !matches!(outcome, Err(FetchError::Stopped)) {
             target.reports.fetched(shard, id, outcome.is_ok());
         }
@@ -294,18 +293,18 @@ async fn hold(shared: Weak<FetcherState>, every: Duration) {
         let Some(shared) = shared.upgrade() else { return };
         let Some(wanted) = shared.wanted() else { return };
         for (sender, mut ids) in wanted {
-            // The others follow once these are done.
+            // The remaining snapshots are held once these are done.
             ids.truncate(HELD_MAX);
             match timeout(ANSWER_TIME_MAX, ask(&shared.links, sender, &ids)).await {
                 Ok(Ok(lost)) => shared.lose(&lost),
-                Ok(Err(error)) => debug!(%sender, %error, "a sender was not asked to wait"),
-                Err(_) => debug!(%sender, "a sender does not answer"),
+                Ok(Err(error)) => debug!(%sender, %error, "failed to send snapshot hold request"),
+                Err(_) => debug!(%sender, "snapshot hold request timed out"),
             }
         }
     }
 }
 
-/// Names the snapshots to their sender, which returns those that it does not have.
+/// Sends a hold request for these snapshots. Returns those that the sender no longer has.
 async fn ask(
     links: &Links,
     sender: NodeId,

@@ -1,7 +1,7 @@
-//! Serves the files of snapshots that this node has created.
+//! Serves local snapshots to cluster members, in rate-limited chunks over a bounded number of streams.
 //!
-//! Owns who may fetch them, the number of concurrent streams, and reporting each piece as a sign of life. Must never
-//! read more of a file than the next piece, nor keep a slot for a receiver that does not read.
+//! Files are read one chunk at a time, and each chunk counts as a sign that the receiver is alive. A receiver that
+//! stops reading loses its stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,22 +27,21 @@ use super::{SnapshotReports, fail_point};
 use crate::limits::admission::{Rate, TokenBucket};
 use crate::membership::{AddressBook, Membership};
 
-/// Pieces of one stream that are read but not sent yet.
+/// Maximum number of chunks per stream that are read but not sent yet.
 const PIECES_QUEUED_MAX: usize = 4;
-/// Shortest time between two progress reports on a snapshot to its shard.
+/// Minimum interval between two progress reports on a snapshot to its shard.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-/// After a pause, this much of the rate can be sent at once.
+/// Burst size of the rate limiter, as a duration at the full rate.
 const BURST: Duration = Duration::from_millis(100);
-/// Smallest piece at a low rate.
+/// Minimum chunk size at a low rate.
 const PIECE_BYTES_MIN: u64 = 16 * 1024;
-/// At a low rate, pieces are small enough that this many are sent per second: a receiver must not mistake slow for
-/// dead.
+/// At a low rate, chunks shrink so that this many are sent per second. Otherwise the receiver would time out.
 const PIECES_PER_SECOND_MIN: u64 = 4;
 
 /// Limits for serving snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServeLimits {
-    /// Concurrent streams.
+    /// Maximum number of concurrent streams.
     pub streams_max: usize,
     /// Bytes per second over all streams.
     pub bytes_per_second: u64,
@@ -59,7 +58,7 @@ impl ServeLimits {
 
 type Outcome = Result<FetchResponse, Status>;
 
-/// Why nothing more is sent: the reason code and an explanation.
+/// Why a request is rejected: the reason code and an explanation.
 type RefusalText = (FetchRefusalReason, String);
 
 /// Serves snapshots to the other nodes of a cluster.
@@ -99,7 +98,7 @@ impl SnapshotServer {
         })
     }
 
-    /// Ends every stream and opens no more, so that a listener can finish.
+    /// Closes every stream and opens no more, so that the listener can shut down.
     pub fn close(&self) {
         self.streams.close();
         self.closed.send_replace(true);
@@ -118,7 +117,7 @@ impl SnapshotServer {
                 tokio::spawn(stream.run(fetch));
             }
             Err(refused) => {
-                warn!(reason = refused.0.as_str_name(), detail = refused.1, "refused a snapshot");
+                warn!(reason = refused.0.as_str_name(), detail = refused.1, "rejected snapshot request");
                 pieces.try_send(Ok(refusal(refused))).expect("the channel is new");
             }
         }
@@ -140,7 +139,7 @@ impl SnapshotServer {
         Ok(unknown)
     }
 
-    /// Errors: the requester is not a member of the cluster.
+    /// Errors if the requester is not a member of the cluster.
     fn check_asking(
         &self,
         cluster: ClusterId,
@@ -148,11 +147,11 @@ impl SnapshotServer {
         store: StoreId,
     ) -> Result<(), RefusalText> {
         if cluster != self.cluster {
-            let detail = "the asking node belongs to another cluster".to_owned();
+            let detail = "the requesting node belongs to another cluster".to_owned();
             return Err((FetchRefusalReason::OtherCluster, detail));
         }
         if self.book.membership(node) != Membership::Member(store) {
-            let detail = format!("node {node} with store {store} is no member known here");
+            let detail = format!("node {node} with store {store} is not a known member");
             return Err((FetchRefusalReason::UnknownStore, detail));
         }
         Ok(())
@@ -172,11 +171,11 @@ impl SnapshotServer {
         match self.streams.clone().try_acquire_owned() {
             Ok(permit) => Ok((fetch, shard, permit)),
             Err(tokio::sync::TryAcquireError::NoPermits) => {
-                let detail = format!("{} snapshots are on their way", self.limits.streams_max);
+                let detail = format!("already sending {} snapshots, which is the limit", self.limits.streams_max);
                 Err((FetchRefusalReason::Busy, detail))
             }
             Err(tokio::sync::TryAcquireError::Closed) => {
-                Err((FetchRefusalReason::NotReady, "the node stops".to_owned()))
+                Err((FetchRefusalReason::NotReady, "the node is shutting down".to_owned()))
             }
         }
     }
@@ -206,7 +205,7 @@ impl SnapshotServer {
     fn piece_bytes(&self) -> usize {
         let at_rate = self.limits.bytes_per_second / PIECES_PER_SECOND_MIN;
         let bytes = at_rate.clamp(PIECE_BYTES_MIN, CHUNK_BYTES_MAX as u64);
-        usize::try_from(bytes).expect("at most a piece")
+        usize::try_from(bytes).expect("bounded by the chunk size")
     }
 }
 
@@ -225,11 +224,11 @@ impl PieceStream {
         let mut closed = self.server.closed.subscribe();
         let outcome = tokio::select! {
             outcome = self.send_from(id, fetch.file, fetch.offset) => outcome,
-            () = self.pieces.closed() => Err("the receiver is gone".to_owned()),
-            _ = closed.wait_for(|closed| *closed) => Err("the node stops".to_owned()),
+            () = self.pieces.closed() => Err("the receiver disconnected".to_owned()),
+            _ = closed.wait_for(|closed| *closed) => Err("the node is shutting down".to_owned()),
         };
         match outcome {
-            Ok(bytes) => info!(%shard, snapshot = %id, bytes, "sent a snapshot to its end"),
+            Ok(bytes) => info!(%shard, snapshot = %id, bytes, "finished sending a snapshot"),
             Err(why) => info!(%shard, snapshot = %id, why, "stopped sending a snapshot"),
         }
     }
@@ -271,13 +270,13 @@ impl PieceStream {
     async fn put(&self, response: FetchResponse) -> Result<(), String> {
         match timeout(self.server.limits.stall_max, self.pieces.send(Ok(response))).await {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err("the receiver is gone".to_owned()),
-            Err(_) => Err("the receiver takes nothing".to_owned()),
+            Ok(Err(_)) => Err("the receiver disconnected".to_owned()),
+            Err(_) => Err("the receiver stopped reading".to_owned()),
         }
     }
 }
 
-/// The piece at a position, or the first of the next file if that one ends there; `None` after the last file.
+/// The chunk at a position, or the first chunk of the next file if the file ends there; `None` after the last file.
 fn read_piece(
     store: &SnapshotStore,
     id: SnapshotId,
@@ -305,20 +304,20 @@ fn read_piece(
 }
 
 fn unknown(id: SnapshotId) -> RefusalText {
-    (FetchRefusalReason::UnknownSnapshot, format!("snapshot {id} is not kept here"))
+    (FetchRefusalReason::UnknownSnapshot, format!("snapshot {id} not found"))
 }
 
-/// A refusal as a response message.
+/// A rejection as a response message.
 fn refusal((reason, detail): RefusalText) -> FetchResponse {
     let refusal = FetchRefusal { reason: reason.into(), detail };
     FetchResponse { answer: Some(Answer::Refusal(refusal)) }
 }
 
-/// The service between nodes.
+/// The internal `Snapshots` gRPC service.
 pub struct SnapshotService(pub Arc<SnapshotServer>);
 
 impl SnapshotService {
-    /// The service for a listener.
+    /// Wraps the service for a server, with its message size limit.
     pub fn into_server(self) -> SnapshotsServer<SnapshotService> {
         SnapshotsServer::new(self).max_decoding_message_size(CHUNK_BYTES_MAX)
     }

@@ -1,4 +1,4 @@
-//! Snapshots over loopback: broken connections, limits, refusals, and priorities.
+//! Tests of snapshot transfer over loopback: broken connections, limits, rejections and priorities.
 
 mod pair;
 mod senders;
@@ -74,7 +74,7 @@ async fn ask(address: &str, request: FetchRequest) -> Streaming<FetchResponse> {
     client.fetch(request).await.expect("answers").into_inner()
 }
 
-/// The next piece, or why there is none.
+/// The next chunk, or why there is none.
 async fn next(stream: &mut Streaming<FetchResponse>) -> Option<Result<Piece, FetchRefusalReason>> {
     match stream.message().await.expect("a message")?.answer.expect("an answer") {
         Answer::Chunk(chunk) => Some(Ok(Piece::try_from(chunk).expect("in its bounds"))),
@@ -90,7 +90,7 @@ async fn refusal(address: &str, request: FetchRequest) -> FetchRefusalReason {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_transfer_goes_on_where_it_stopped() {
+async fn fetch_resumes_after_broken_connection() {
     let pair = Pair::start().await;
     let (_, server_reported, address) = serving(&pair, serve_limits()).await;
     let bytes = pair.manifest.bytes();
@@ -101,7 +101,7 @@ async fn a_broken_transfer_goes_on_where_it_stopped() {
     assert_eq!(reported.ends(1).await, [(shard, id, true)]);
     assert_eq!(wire.connections.load(Ordering::Relaxed), 2);
     let later = wire.later_bytes.load(Ordering::Relaxed);
-    // A piece in progress is lost, but little else.
+    // A chunk in transit is lost, but little else.
     assert!(later > bytes / 4 && later < bytes * 3 / 4, "{later} bytes of {bytes} came again");
     assert_eq!(fetcher.running(), 0);
     // Once for the first request, and hardly more often: the whole transfer takes only a moment.
@@ -126,7 +126,7 @@ async fn a_broken_transfer_goes_on_where_it_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_resumes_in_another_fetcher() {
+async fn fetch_resumes_in_another_fetcher() {
     let pair = Pair::start().await;
     let (server, _, address) = serving(&pair, serve_limits()).await;
     let mut stream = ask(&address, question(&pair).into()).await;
@@ -144,7 +144,7 @@ async fn a_transfer_resumes_in_another_fetcher() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_third_stream_waits_for_its_turn() {
+async fn serve_makes_third_stream_wait() {
     let pair = Pair::start().await;
     let (server, reported, address) = serving(&pair, serve_limits()).await;
     let request: FetchRequest = question(&pair).into();
@@ -165,7 +165,7 @@ async fn a_third_stream_waits_for_its_turn() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_has_to_wait_is_alive_all_the_same() {
+async fn serve_reports_waiting_receiver_as_alive() {
     let pair = Pair::start().await;
     let limits = ServeLimits { streams_max: 0, ..serve_limits() };
     let (_, reported, address) = serving(&pair, limits).await;
@@ -180,14 +180,14 @@ async fn who_has_to_wait_is_alive_all_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_that_takes_nothing_loses_its_place() {
+async fn serve_closes_stream_of_stalled_receiver() {
     let pair = Pair::start().await;
     let limits = ServeLimits { stall_max: Duration::from_millis(50), ..serve_limits() };
     let (server, _, address) = serving(&pair, limits).await;
     let mut stream = ask(&address, question(&pair).into()).await;
     assert!(next(&mut stream).await.is_some_and(|piece| piece.is_ok()));
     until("its place is free", || server.streams_open() == 0).await;
-    // The queued pieces still arrive, then the stream ends, long before the end of the snapshot.
+    // The queued chunks still arrive, then the stream ends, long before the end of the snapshot.
     let mut bytes = 0;
     while let Some(piece) = next(&mut stream).await {
         bytes += piece.expect("a piece").data.len() as u64;
@@ -196,7 +196,7 @@ async fn a_receiver_that_takes_nothing_loses_its_place() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_may_not_have_a_snapshot_gets_none() {
+async fn serve_rejects_invalid_requests() {
     let pair = Pair::start().await;
     let (server, reported, address) = serving(&pair, serve_limits()).await;
     let asked = question(&pair);
@@ -224,9 +224,9 @@ async fn who_may_not_have_a_snapshot_gets_none() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stop_ends_open_streams() {
+async fn serve_closes_open_streams_on_shutdown() {
     let pair = Pair::start().await;
-    // So slow that the second piece would take minutes.
+    // So slow that the second chunk would take minutes.
     let limits = ServeLimits { bytes_per_second: 64, ..serve_limits() };
     let (server, _, address) = serving(&pair, limits).await;
     let mut stream = ask(&address, question(&pair).into()).await;
@@ -237,7 +237,7 @@ async fn a_stop_ends_open_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_sender_does_not_have_is_given_up_at_once() {
+async fn fetch_fails_immediately_for_unknown_snapshot() {
     let pair = Pair::start().await;
     let (_, _, address) = serving(&pair, serve_limits()).await;
     let wire = BreakingWire::to(address, u64::MAX).await;
@@ -250,7 +250,7 @@ async fn what_the_sender_does_not_have_is_given_up_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_pieces_and_silence_end_a_fetch() {
+async fn fetch_fails_on_corrupt_chunks_or_timeout() {
     let pair = Pair::start().await;
     let (sender, address) = BadSender::listen(Behaviour::Damages).await;
     let (fetcher, reported) = fetching(&pair, &address, fetch_limits());
@@ -273,7 +273,7 @@ async fn damaged_pieces_and_silence_end_a_fetch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_receiver_says_what_it_still_wants_and_hears_what_is_gone() {
+async fn hold_keeps_snapshots_and_reports_unknown_ones() {
     let pair = Pair::start().await;
     let (_, reported, address) = serving(&pair, serve_limits()).await;
     let (Requester { cluster, node, store }, kept) = (pair.receiver.asking, pair.manifest.id);
@@ -301,7 +301,7 @@ async fn a_receiver_says_what_it_still_wants_and_hears_what_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_went_before_its_turn_is_given_up() {
+async fn fetch_is_dropped_from_queue_if_sender_discarded_snapshot() {
     let pair = Pair::start().await;
     // So slow that the first one is in progress for minutes.
     let limits = ServeLimits { bytes_per_second: 64, ..serve_limits() };
@@ -315,7 +315,7 @@ async fn what_went_before_its_turn_is_given_up() {
     fetcher.fetch(wish(&gone));
     assert_eq!(reported.ends(1).await, [(gone.shard, gone.id, false)]);
     assert_eq!(fetcher.running(), 1);
-    // A piece takes minutes, yet the sender hears every second that it is still wanted.
+    // A chunk takes minutes, yet the sender learns every second that the snapshot is still wanted.
     until("the sender hears of it", || server_reported.progress.lock().len() >= 3).await;
     fetcher.close();
 }
@@ -326,7 +326,7 @@ fn variant(manifest: &SnapshotManifest, shard: u64, id: u8) -> SnapshotManifest 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_directory_goes_first_and_the_newest_wish_of_a_shard_counts() {
+async fn fetch_prioritizes_system_shard_and_newest_request() {
     let pair = Pair::start().await;
     let (sender, address) = BadSender::listen(Behaviour::Hangs).await;
     let limits = FetchLimits { fetches_max: 1, ..fetch_limits() };
@@ -355,7 +355,7 @@ async fn the_directory_goes_first_and_the_newest_wish_of_a_shard_counts() {
 }
 
 #[tokio::test]
-async fn wishes_wait_for_a_place_to_go() {
+async fn fetch_waits_until_fetcher_is_attached() {
     let pair = Pair::start().await;
     let (_, _, address) = serving(&pair, serve_limits()).await;
     let fetcher = Fetcher::new(

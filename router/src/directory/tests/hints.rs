@@ -1,4 +1,4 @@
-//! What is known of a shard's leader after a series of reports.
+//! Tests of leader hints: ordering by term, and suspected leaders.
 
 use super::*;
 
@@ -28,7 +28,7 @@ fn run(script: &str) {
 }
 
 #[test]
-fn older_hints_never_replace_newer_ones() {
+fn hint_is_never_replaced_by_older_term() {
     run("learn 7 2 => term 7 leader 2
          learn 6 3 => term 7 leader 2
          learn 7 - => term 7 leader 2
@@ -40,7 +40,7 @@ fn older_hints_never_replace_newer_ones() {
 }
 
 #[test]
-fn a_silent_leader_is_dropped_until_it_is_heard_of_again() {
+fn hint_of_suspected_leader_is_dropped_until_relearned() {
     run("learn 7 2  => term 7 leader 2
          suspect 3  => term 7 leader 2
          suspect 2  => term 7 leader -
@@ -60,7 +60,7 @@ fn suspected_shards_are_reported_once() {
 }
 
 #[test]
-fn shards_are_apart() {
+fn hints_are_independent_per_shard() {
     let hints = LeaderHints::new();
     assert!(hints.learn(ShardId(1), 5, Some(NodeId(1))));
     assert!(hints.learn(ShardId(2), 3, Some(NodeId(2))));

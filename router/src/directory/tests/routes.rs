@@ -1,4 +1,4 @@
-//! Routes as tables: the request, the leader, the destination.
+//! Table-driven tests of the routing decision.
 
 use super::*;
 use crate::script::number;
@@ -73,7 +73,7 @@ fn words_for(decision: Result<Route, RouteError>) -> String {
 }
 
 #[test]
-fn the_leader_serves_and_others_forward_to_it_once() {
+fn route_forwards_to_leader_at_most_once() {
     run(
         &directory(VaultScope::All),
         "1 leader 2
@@ -90,7 +90,7 @@ fn the_leader_serves_and_others_forward_to_it_once() {
 }
 
 #[test]
-fn without_a_leader_replicas_say_so_and_others_ask_one_replica_after_the_other() {
+fn route_without_leader_fails_on_replicas_and_rotates_voters_elsewhere() {
     run(
         &directory(VaultScope::All),
         "1/1 at 3             => shard 2 has no leader at the moment
@@ -108,7 +108,7 @@ fn without_a_leader_replicas_say_so_and_others_ask_one_replica_after_the_other()
 }
 
 #[test]
-fn any_replica_serves_reads_that_may_be_behind() {
+fn route_serves_stale_reads_on_any_replica() {
     run(
         &directory(VaultScope::All),
         "1/1 at 3 any            => local 2 epoch 4
@@ -123,7 +123,7 @@ fn any_replica_serves_reads_that_may_be_behind() {
 }
 
 #[test]
-fn the_directory_itself_is_shard_0() {
+fn route_sends_metadata_requests_to_shard_0() {
     run(
         &directory(VaultScope::All),
         "0/0 at 1      => shard 0 has no leader at the moment
@@ -137,7 +137,7 @@ fn the_directory_itself_is_shard_0() {
 }
 
 #[test]
-fn what_cannot_be_routed_has_its_own_answer() {
+fn route_errors_are_specific() {
     run(
         &directory(VaultScope::All),
         "1 leader 1
@@ -149,14 +149,14 @@ fn what_cannot_be_routed_has_its_own_answer() {
          1/2 at 1  => vault 1/2 is not ready yet
          1/3 at 1  => vault 1/3 is deleted
          1/4 at 1  => vault 1/4 is deleted
-         1/5 at 1  => shard 9 is not known here yet
-         1/6 at 1  => node 6 is not known here yet",
+         1/5 at 1  => shard 9 is not in the local metadata yet
+         1/6 at 1  => node 6 is not in the local metadata yet",
     );
-    run(&Directory::new(VaultScope::All), "0/0 at 1 => shard 0 is not known here yet");
+    run(&Directory::new(VaultScope::All), "0/0 at 1 => shard 0 is not in the local metadata yet");
 }
 
 #[test]
-fn a_partial_directory_looks_vaults_up_first() {
+fn route_looks_up_uncached_vault_first() {
     let directory = directory(VaultScope::Cached(NonZeroUsize::MIN));
     run(
         &directory,

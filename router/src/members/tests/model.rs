@@ -1,5 +1,4 @@
-//! Changes of members of every kind, executed on a model of the metadata and of a shard, by leaders that look at any copy
-//! of the entity, however old.
+//! Model-based test of membership changes, in which leaders act on arbitrarily stale copies of the shard entity.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +6,10 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Most replicas that one run creates.
+/// Maximum number of replicas that one run creates.
 const REPLICAS_MADE_MAX: u64 = 40;
 
-/// What may happen between two polls of the leader.
+/// An event between two polls of the leader.
 #[derive(Clone, Debug)]
 enum ModelEvent {
     /// The members' logs advance by this many entries, or a learner's snapshot begins or ends.
@@ -22,7 +21,7 @@ enum ModelEvent {
     Elected(prop::sample::Index),
     /// Clients write.
     Written(u64),
-    /// This many replicas are to come, and those go whose bit is set. While the shard changes, newcomers are given up.
+    /// Adds this many replicas and removes those whose bit is set. During a change, only incoming replicas are removed.
     Change(u64, u8),
     /// The leader reads a copy of the entity that is some changes behind.
     StalePoll(prop::sample::Index),
@@ -139,7 +138,7 @@ impl Model {
         }
     }
 
-    /// `_system` refuses a report that was based on an older copy.
+    /// Finishes the change, unless the report is based on a stale copy, which `_system` rejects.
     fn finish(&mut self, epoch: u64) {
         let mut entity = self.entity().clone();
         if entity.epoch != epoch || !entity.is_changing() {
@@ -227,7 +226,7 @@ impl Model {
         }
     }
 
-    /// Changes the entity, unless `_system` would refuse that.
+    /// Changes the entity, unless `_system` would reject the change.
     fn change(&mut self, add: u64, remove: u8) {
         let mut entity = self.entity().clone();
         let is_changing = entity.is_changing();
@@ -258,7 +257,7 @@ impl Model {
 
 proptest! {
     #[test]
-    fn whatever_happens_the_shard_ends_with_the_voters_of_its_entity(
+    fn membership_converges_to_entity_under_any_events(
         id in 0..=1u64,
         voters in 1..=5u64,
         happenings in prop::collection::vec(happening(), 0..120),
@@ -281,7 +280,7 @@ proptest! {
         prop_assert!(model.has_converged(), "{:?} {:?}", model.entity(), model.view);
         let current = model.entity().clone();
         prop_assert_eq!(next_step(&current, &model.view, false), None);
-        // And no leader with an earlier copy changes that.
+        // A leader with a stale copy must not undo the result.
         for copy in &model.history {
             let step = next_step(copy, &model.view, false);
             prop_assert!(matches!(step, None | Some(Step::Finish)), "{copy:?} leads to {step:?}");

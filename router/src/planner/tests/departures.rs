@@ -1,15 +1,15 @@
-//! Who may end when, and who has to stay for a majority.
+//! Tests of safe shutdown: which nodes may exit, and which must stay for a quorum.
 
 use super::*;
 
-/// Asks for a node; the others report on.
+/// Requests that a node may exit, while the others keep reporting.
 fn may_leave(cluster: &Cluster, departures: &mut Departures, node: u64) -> bool {
     let directory = (&cluster.nodes[..], &cluster.shards[..]);
     departures.may_leave(NodeId(node), cluster.now, directory, &cluster.reports)
 }
 
 #[test]
-fn surplus_nodes_go_as_long_as_every_shard_keeps_its_majority() {
+fn departure_is_allowed_while_every_shard_keeps_quorum() {
     let mut cluster = Cluster::new(&["", "", "", "", ""]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.add_shard(&[3, 4, 5], 0, 0);
@@ -29,7 +29,7 @@ fn surplus_nodes_go_as_long_as_every_shard_keeps_its_majority() {
 }
 
 #[test]
-fn nodes_that_are_silent_do_not_count() {
+fn departure_does_not_count_unresponsive_nodes() {
     let mut cluster = Cluster::new(&["", "", ""]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.wait(30);
@@ -40,7 +40,7 @@ fn nodes_that_are_silent_do_not_count() {
 }
 
 #[test]
-fn a_new_leader_lets_nobody_go_before_it_has_heard_of_the_others() {
+fn departure_waits_until_new_leader_has_reports() {
     let mut cluster = Cluster::new(&["", "", ""]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.wait(30);
@@ -52,7 +52,7 @@ fn a_new_leader_lets_nobody_go_before_it_has_heard_of_the_others() {
 }
 
 #[test]
-fn all_go_when_the_cluster_is_stopped() {
+fn departure_is_allowed_for_all_when_cluster_stops() {
     let mut cluster = Cluster::new(&["", "", ""]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.wait(30);

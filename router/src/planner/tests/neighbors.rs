@@ -1,8 +1,8 @@
-//! Shards by which vaults are on their way to other nodes: they go where their neighbor is, and nowhere else.
+//! Tests of transit shards, which move only to the nodes of their neighbor.
 
 use super::*;
 
-/// `_system`, shard 1 on nodes 1 to 3, shard 2 on nodes 4 to 6, and shard 3, by which vaults go from 1 to 2.
+/// `_system`, shard 1 on nodes 1 to 3, shard 2 on nodes 4 to 6, and transit shard 3, which carries vaults from 1 to 2.
 fn relocating() -> Cluster {
     let mut cluster = Cluster::new(&["", "", "", "", "", ""]);
     cluster.add_shard(&[1, 2, 3, 4, 5], 0, 0);
@@ -16,7 +16,7 @@ fn relocating() -> Cluster {
 }
 
 #[test]
-fn a_shard_follows_its_neighbor_and_both_stay_while_others_are_evened_out() {
+fn transit_shard_follows_neighbor_and_both_skip_rebalancing() {
     let mut cluster = relocating();
     assert_eq!(written(&cluster.run()), ["3: 1 2 3 -> 4 5 6, Relocation"]);
     cluster.add_node("");
@@ -29,7 +29,7 @@ fn a_shard_follows_its_neighbor_and_both_stay_while_others_are_evened_out() {
 }
 
 #[test]
-fn a_shard_that_is_held_leaves_no_node_that_it_needs() {
+fn transit_shard_stays_on_draining_node_while_held() {
     let mut cluster = relocating();
     cluster.add_node("");
     let held = Neighbor { shard: ShardId(2), bytes: 0, is_held: true };
@@ -39,7 +39,7 @@ fn a_shard_that_is_held_leaves_no_node_that_it_needs() {
     cluster.run();
     assert_eq!(cluster.voters(3), [1, 2, 3]);
     assert!(!cluster.voters(1).contains(&3), "others leave");
-    // Nothing comes from a node that is lost.
+    // A lost node can never adopt the vaults, so its replica is replaced.
     cluster.down.insert(NodeId(3));
     cluster.wait(1_000);
     cluster.run();
@@ -49,7 +49,7 @@ fn a_shard_that_is_held_leaves_no_node_that_it_needs() {
     assert_eq!(cluster.voters(3), cluster.voters(2));
 }
 
-/// What keeps shard 3 where it is.
+/// What blocks the move of shard 3.
 fn waits(cluster: &Cluster) -> Vec<PlanRefusal> {
     let Plan { changes, obstacles, .. } = cluster.plan();
     assert!(changes.iter().all(|change| change.shard != ShardId(3)), "{:?}", written(&changes));
@@ -57,7 +57,7 @@ fn waits(cluster: &Cluster) -> Vec<PlanRefusal> {
 }
 
 #[test]
-fn a_node_that_cannot_take_it_is_named() {
+fn transit_shard_blocker_names_the_node() {
     let mut cluster = relocating();
     let check = |cluster: &Cluster| check_nodes(&cluster.view(), ShardId(1), ShardId(2), 1 << 30);
     assert_eq!(check(&cluster), Ok(()));

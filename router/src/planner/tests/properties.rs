@@ -1,4 +1,4 @@
-//! What holds for any cluster: plans end, keep majorities and zones, and move nothing back and forth.
+//! Property tests: for any cluster, planning terminates, preserves quorums and zone spread, and never oscillates.
 
 use proptest::prelude::*;
 
@@ -33,7 +33,7 @@ fn shared_zones(cluster: &Cluster, shard: u64) -> usize {
     pairs.filter(|(a, b)| a < b && !zone(*a).is_empty() && zone(*a) == zone(*b)).count()
 }
 
-/// True if all replicas were where they had been before: then they would go round for ever.
+/// True if the changes return to an earlier placement, so that they would cycle forever.
 fn has_cycle(before: &[Arc<ShardEntity>], changes: &[ReplicaChange]) -> bool {
     let nodes = |shard: &Arc<ShardEntity>| shard.replicas.iter().map(|one| one.node).collect();
     let mut voters: Vec<BTreeSet<NodeId>> = before.iter().map(nodes).collect();
@@ -46,7 +46,7 @@ fn has_cycle(before: &[Arc<ShardEntity>], changes: &[ReplicaChange]) -> bool {
     })
 }
 
-/// Copies that were made for the sake of evenness.
+/// Number of replica copies that were made for rebalancing.
 fn even_copies(changes: &[ReplicaChange]) -> usize {
     let is_even = |change: &&ReplicaChange| {
         matches!(change.reason, PlanReason::Zone | PlanReason::Bytes | PlanReason::Writes)
@@ -58,7 +58,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_cluster_comes_to_rest_without_cycles(mut cluster in any_cluster()) {
+    fn planner_converges_without_cycles(mut cluster in any_cluster()) {
         let count = cluster.shards.len() as u64;
         let before: Vec<usize> = (0..count).map(|shard| shared_zones(&cluster, shard)).collect();
         let numbers: Vec<usize> = (0..count).map(|shard| cluster.voters(shard).len()).collect();
@@ -77,13 +77,13 @@ proptest! {
     }
 
     #[test]
-    fn a_dry_run_is_what_happens(mut cluster in any_cluster()) {
+    fn dry_run_matches_execution(mut cluster in any_cluster()) {
         let promised = dry_run(&cluster.view(), &PlanRequest::None).expect("nothing is asked for");
         prop_assert_eq!(written(&promised.changes), written(&cluster.run()));
     }
 
     #[test]
-    fn a_drained_node_is_empty_or_refused(mut cluster in any_cluster(), node in 1u64..=3) {
+    fn drain_empties_node_or_is_rejected(mut cluster in any_cluster(), node in 1u64..=3) {
         cluster.run();
         let request = PlanRequest::Drain(BTreeSet::from([NodeId(node)]));
         let promised = dry_run(&cluster.view(), &request);
@@ -97,9 +97,9 @@ proptest! {
         }
     }
 
-    /// Each change is checked when it is planned, and the plans must end.
+    /// Each change is checked when it is planned, and planning must terminate.
     #[test]
-    fn changes_are_allowed_whatever_happens_to_nodes(
+    fn planner_keeps_invariants_under_any_node_events(
         mut cluster in any_cluster(),
         fixed in prop::option::of(1u16..=5),
         events in prop::collection::vec((0usize..9, 0u8..6, 30u64..2000), 1..8),
@@ -120,7 +120,7 @@ proptest! {
     }
 
     #[test]
-    fn a_node_that_is_away_for_a_moment_moves_no_replica(
+    fn planner_moves_no_replica_for_brief_outage(
         mut cluster in any_cluster(),
         times in prop::collection::vec((15u64..800, 15u64..300), 1..8),
     ) {
@@ -137,7 +137,7 @@ proptest! {
     }
 
     #[test]
-    fn a_lost_node_that_returns_causes_no_storm(mut cluster in any_cluster()) {
+    fn planner_converges_after_lost_node_returns(mut cluster in any_cluster()) {
         cluster.run();
         let last = NodeId(cluster.nodes.len() as u64);
         let held = cluster.replicas()[cluster.nodes.len() - 1];
@@ -154,7 +154,7 @@ proptest! {
 }
 
 impl Cluster {
-    /// Does what is planned now, and returns the changes.
+    /// Plans once, applies the preferred leaders, and returns the changes.
     fn run_once(&mut self) -> Vec<String> {
         let plan = self.plan();
         self.leaders.extend(plan.preferred.iter().map(|(shard, voter)| (*shard, voter.node)));
@@ -163,7 +163,7 @@ impl Cluster {
 }
 
 #[test]
-fn no_replica_moves_for_a_small_gain() {
+fn planner_moves_no_replica_for_small_gain() {
     let mut cluster = Cluster::new(&["c", "c", "c", "", "b", "", "c", "b", ""]);
     cluster.add_shard(&[3, 4, 8], 167 << 20, 0);
     cluster.add_shard(&[3, 6, 9], 169 << 20, 0);
@@ -203,7 +203,7 @@ fn large_cluster() -> Cluster {
 }
 
 #[test]
-fn a_thousand_nodes_and_a_hundred_thousand_shards_are_planned() {
+fn planner_scales_to_1000_nodes_and_100000_shards() {
     let mut cluster = large_cluster();
     let plan = plan(&cluster.view());
     let to_empty = |change: &ReplicaChange| change.add.iter().all(|node| node.0 > 900);
@@ -224,7 +224,7 @@ fn a_thousand_nodes_and_a_hundred_thousand_shards_are_planned() {
         .filter(|change| !keeps_zone(change))
         .collect();
     assert!(lost.is_empty(), "{lost:?}");
-    // Without the empty nodes the others are even, and stay so when one gives them its replicas.
+    // Without the empty nodes, the others are balanced, and stay balanced when one of them is drained.
     for node in (901..=1000).chain([drained.0]) {
         cluster.set_state(node, NodeState::Draining);
     }

@@ -1,4 +1,4 @@
-//! What operators ask for in vain, and what they are answered.
+//! Tests of operator requests that the planner rejects, and of their errors.
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn refusal(cluster: &Cluster, request: &PlanRequest) -> PlanRefusal {
 }
 
 #[test]
-fn a_drain_that_leaves_too_little_is_refused() {
+fn drain_is_rejected_if_too_few_nodes_remain() {
     let mut cluster = cluster(4);
     let too_few = |left| PlanRefusal::TooFewNodes { left, factor: 3 };
     assert_eq!(refusal(&cluster, &drain(&[1, 2])), too_few(2), "they are checked together");
@@ -33,7 +33,7 @@ fn a_drain_that_leaves_too_little_is_refused() {
 }
 
 #[test]
-fn a_drain_that_no_majority_or_no_place_allows_is_refused() {
+fn drain_is_rejected_without_quorum_or_target_node() {
     let mut cluster = cluster(5);
     cluster.down.extend([NodeId(2), NodeId(3)]);
     cluster.wait(30);
@@ -41,7 +41,7 @@ fn a_drain_that_no_majority_or_no_place_allows_is_refused() {
     assert_eq!(refusal(&cluster, &drain(&[1])), no_majority);
     cluster.down = BTreeSet::from([NodeId(2)]);
     cluster.wait(30);
-    // Node 3 alone could not confirm who comes in place of node 1.
+    // Node 3 alone could not sign for the replacement of node 1.
     assert_eq!(refusal(&cluster, &drain(&[1])), no_majority);
     cluster.down = BTreeSet::from([NodeId(4), NodeId(5)]);
     cluster.wait(700);
@@ -54,7 +54,7 @@ fn a_drain_that_no_majority_or_no_place_allows_is_refused() {
 }
 
 #[test]
-fn a_factor_must_be_odd_and_have_its_nodes() {
+fn replication_factor_must_be_odd_and_have_enough_nodes() {
     let mut cluster = cluster(4);
     let factor = PlanRequest::ReplicationFactor;
     let bad = |factor| PlanRefusal::BadFactor { factor, max: 7 };
@@ -69,7 +69,7 @@ fn a_factor_must_be_odd_and_have_its_nodes() {
 }
 
 #[test]
-fn a_dry_run_says_what_is_copied_and_for_how_long() {
+fn dry_run_reports_bytes_and_duration() {
     let cluster = cluster(4);
     let run = dry_run(&cluster.view(), &drain(&[1])).expect("it is granted");
     let lines = ["0: 1 -> 4, Drain", "1: 1 -> 4, Drain", "2: 1 -> 4, Drain", "3: 1 -> 4, Drain"];
@@ -78,7 +78,7 @@ fn a_dry_run_says_what_is_copied_and_for_how_long() {
 }
 
 #[test]
-fn a_drain_is_refused_while_a_change_cannot_end() {
+fn drain_is_rejected_while_change_is_stalled() {
     let mut cluster = cluster(5);
     let replica = cluster.shards[1].replicas[0];
     cluster.begin(&ReplicaChange {
@@ -96,7 +96,7 @@ fn a_drain_is_refused_while_a_change_cannot_end() {
 }
 
 #[test]
-fn a_drain_that_leaves_too_few_signers_is_refused() {
+fn drain_is_rejected_if_too_few_signers_remain() {
     let mut cluster = cluster(5);
     cluster.settings.replication_factor = 1;
     cluster.settings.threshold = Threshold::Fixed(3);

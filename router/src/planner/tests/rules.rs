@@ -1,5 +1,5 @@
-//! The rules that every change keeps, whatever it is good for. They are read from the directory's entities and from what
-//! the test knows of its nodes, never from the planner's own counting.
+//! Invariants of every planned change. They are checked against the metadata entities and the test's own node states,
+//! never against the planner's bookkeeping.
 
 use super::*;
 

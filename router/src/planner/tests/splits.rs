@@ -1,4 +1,4 @@
-//! Hot shards: when they are split, and that splits end.
+//! Tests of load-based splitting: when hot shards are split, and that splitting terminates.
 
 use ledger_types::{ShardWrites, choose_share};
 use proptest::prelude::*;
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 
 impl Cluster {
-    /// A shard whose vaults take so many writes a second.
+    /// Adds a shard whose vaults have these writes per second.
     fn add_busy_shard(&mut self, nodes: &[u64], writes: &[u64]) -> ShardId {
         let shard = self.add_shard(nodes, 0, writes.iter().sum());
         let vaults = (1..).map(|vault| VaultRef::new(shard.0 + 1, vault));
@@ -14,7 +14,7 @@ impl Cluster {
         shard
     }
 
-    /// What the node does with a planned split. Returns the new shard.
+    /// Executes a planned split, as the node does. Returns the new shard.
     fn split(&mut self, hot: &ShardLoad) -> ShardId {
         let vaults = self.vaults.remove(&hot.shard).expect("a split shard has vaults");
         let names: Vec<VaultRef> = vaults.iter().map(|(vault, _)| *vault).collect();
@@ -36,7 +36,7 @@ impl Cluster {
         self.plan().split.map(|hot| hot.shard.0)
     }
 
-    /// Does what is planned until nothing is any more. Returns which shards were split.
+    /// Executes plans and splits until the cluster converges. Returns the shards that were split.
     fn run_with_splits(&mut self) -> Vec<u64> {
         let mut split = Vec::new();
         for _ in 0..ROUNDS_MAX {
@@ -58,7 +58,7 @@ impl Cluster {
         panic!("splits do not end: {split:?}");
     }
 
-    /// The most writes a second of the shards that one node leads.
+    /// The highest write rate that any node leads.
     fn most_led(&self) -> u64 {
         self.reports.led(self.now).values().map(|(_, writes)| *writes).max().unwrap_or(0)
     }
@@ -74,7 +74,7 @@ fn one_busy_shard(writes: &[u64]) -> Cluster {
 }
 
 #[test]
-fn a_hot_shard_is_split_until_no_node_gains_by_it() {
+fn split_repeats_until_no_node_benefits() {
     let mut cluster = one_busy_shard(&[400, 300, 200, 100]);
     cluster.wait(590);
     assert_eq!(cluster.planned_split(), None, "it has not led for long enough");
@@ -92,12 +92,12 @@ fn a_hot_shard_is_split_until_no_node_gains_by_it() {
 }
 
 #[test]
-fn both_parts_rest_after_a_split() {
+fn split_starts_cooldown_of_both_shards() {
     let mut cluster = one_busy_shard(&[500, 500, 500, 500]);
     cluster.wait(700);
     let hot = cluster.plan().split.expect("it is hot");
     cluster.split(&hot);
-    // The mean over five minutes still has the writes of before.
+    // The five-minute average still includes the writes from before the split.
     cluster.loads.insert(ShardId(1), (0, 2000));
     for _ in 0..39 {
         cluster.wait(15);
@@ -108,7 +108,7 @@ fn both_parts_rest_after_a_split() {
 }
 
 #[test]
-fn a_shard_stays_whole_if_that_relieves_no_node() {
+fn split_is_skipped_if_it_relieves_no_node() {
     let mut cluster = one_busy_shard(&[900, 50, 50]);
     cluster.wait(700);
     let load = cluster.reports.load(ShardId(1));
@@ -140,7 +140,7 @@ fn a_shard_stays_whole_if_that_relieves_no_node() {
 }
 
 #[test]
-fn a_shard_is_hot_if_it_takes_most_of_a_busy_node() {
+fn shard_is_hot_if_it_dominates_busy_node() {
     let mut settings = one_busy_shard(&[]).settings;
     settings.split_writes = None;
     assert!(settings.is_hot(200, 399) && !settings.is_hot(200, 400) && !settings.is_hot(199, 199));
@@ -151,7 +151,7 @@ fn a_shard_is_hot_if_it_takes_most_of_a_busy_node() {
 }
 
 #[test]
-fn whatever_a_node_reports_is_harmless() {
+fn report_with_extreme_values_is_harmless() {
     let mut cluster = one_busy_shard(&[500, 500]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.wait(700);
@@ -178,9 +178,9 @@ fn whatever_a_node_reports_is_harmless() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Each split parts vaults for good, so there are fewer than vaults. Loads may change as they like meanwhile.
+    /// Each split separates vaults permanently, so there are fewer splits than vaults, however the loads change.
     #[test]
-    fn splits_end(
+    fn split_terminates(
         shards in prop::collection::vec(
             (0u64..6, prop::collection::vec(0u64..2000, 1..12)),
             1..6,

@@ -1,10 +1,10 @@
-//! What is planned for clusters that an operator would know.
+//! Scenario tests of the planner stages on typical clusters.
 
 use super::*;
 
 const MIB: u64 = 1 << 20;
 
-/// `_system` and eight data shards on nodes 1 to 3, as founded.
+/// `_system` and eight data shards on nodes 1 to 3, right after bootstrap.
 fn founded() -> Cluster {
     let mut cluster = Cluster::new(&["", "", ""]);
     for shard in 0..9 {
@@ -14,7 +14,7 @@ fn founded() -> Cluster {
     cluster
 }
 
-/// The same after a while.
+/// The same cluster after all cooldowns have passed.
 fn three_nodes() -> Cluster {
     let mut cluster = founded();
     cluster.wait(700);
@@ -22,7 +22,7 @@ fn three_nodes() -> Cluster {
 }
 
 #[test]
-fn a_cluster_as_it_should_be_is_left_alone() {
+fn balanced_cluster_is_left_unchanged() {
     let cluster = three_nodes();
     let Plan { changes, preferred, obstacles, .. } = cluster.plan();
     assert_eq!((changes, obstacles), (Vec::new(), Vec::new()));
@@ -32,7 +32,7 @@ fn a_cluster_as_it_should_be_is_left_alone() {
 }
 
 #[test]
-fn the_fourth_node_gets_replicas_two_at_a_time_and_leaders() {
+fn new_node_gets_leaders_and_two_replicas_at_a_time() {
     let mut cluster = three_nodes();
     cluster.add_node("");
     cluster.wait(45);
@@ -47,7 +47,7 @@ fn the_fourth_node_gets_replicas_two_at_a_time_and_leaders() {
 }
 
 #[test]
-fn a_cluster_that_was_just_founded_grows_at_once() {
+fn new_cluster_rebalances_without_cooldown() {
     let mut cluster = founded();
     cluster.wait(15);
     cluster.add_node("");
@@ -62,7 +62,7 @@ fn a_cluster_that_was_just_founded_grows_at_once() {
 }
 
 #[test]
-fn one_node_grows_to_three_voters_and_never_to_two() {
+fn voters_grow_from_one_to_three_and_never_to_two() {
     let mut cluster = Cluster::new(&[""]);
     cluster.add_shard(&[1], 0, 0);
     cluster.add_node("");
@@ -75,7 +75,7 @@ fn one_node_grows_to_three_voters_and_never_to_two() {
 }
 
 #[test]
-fn a_node_that_is_silent_for_long_loses_its_replicas_and_no_sooner() {
+fn lost_node_is_replaced_only_after_timeout() {
     let mut cluster = three_nodes();
     cluster.add_node("");
     cluster.wait(700);
@@ -91,7 +91,7 @@ fn a_node_that_is_silent_for_long_loses_its_replicas_and_no_sooner() {
 }
 
 #[test]
-fn without_a_spare_node_a_lost_replica_keeps_its_place() {
+fn lost_replica_stays_without_spare_node() {
     let mut cluster = three_nodes();
     cluster.down.insert(NodeId(3));
     cluster.wait(2000);
@@ -101,7 +101,7 @@ fn without_a_spare_node_a_lost_replica_keeps_its_place() {
 }
 
 #[test]
-fn many_silent_nodes_or_a_whole_zone_wait_for_an_operators_word() {
+fn lost_zone_or_many_lost_nodes_need_operator_confirmation() {
     let mut cluster = Cluster::new(&["a", "a", "b", "b", "c", "c", "c", "c", "c", "c"]);
     for shard in 0..6 {
         cluster.add_shard(&[1 + shard % 2, 3 + shard % 2, 5 + shard], 0, 0);
@@ -122,7 +122,7 @@ fn many_silent_nodes_or_a_whole_zone_wait_for_an_operators_word() {
 }
 
 #[test]
-fn nodes_that_one_failure_cut_off_are_counted_together() {
+fn lost_nodes_of_one_failure_are_counted_together() {
     let mut cluster = Cluster::new(&["", "", "", "", "", ""]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.add_shard(&[2, 3, 4], 0, 0);
@@ -136,7 +136,7 @@ fn nodes_that_one_failure_cut_off_are_counted_together() {
 }
 
 #[test]
-fn a_stuck_replica_and_a_newcomer_that_never_arrives_are_replaced() {
+fn stuck_replica_and_lost_learner_are_replaced() {
     let mut cluster = Cluster::new(&["", "", "", "", ""]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.add_shard(&[1, 2, 3], 0, 0);
@@ -157,7 +157,7 @@ fn a_stuck_replica_and_a_newcomer_that_never_arrives_are_replaced() {
 }
 
 #[test]
-fn a_shard_stops_growing_if_a_newcomer_is_lost_and_nobody_can_take_its_place() {
+fn lost_learner_without_replacement_cancels_growth() {
     let mut cluster = Cluster::new(&["", "", "", "", ""]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.wait(700);
@@ -171,7 +171,7 @@ fn a_shard_stops_growing_if_a_newcomer_is_lost_and_nobody_can_take_its_place() {
 }
 
 #[test]
-fn nodes_that_were_lost_together_with_their_first_replicas_can_be_removed() {
+fn lost_nodes_with_only_learners_can_be_decommissioned() {
     let mut cluster = Cluster::new(&["", "", "", "", ""]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.wait(700);
@@ -189,7 +189,7 @@ fn nodes_that_were_lost_together_with_their_first_replicas_can_be_removed() {
 }
 
 #[test]
-fn a_node_that_was_lost_with_its_first_replicas_can_be_removed() {
+fn lost_node_with_only_learners_can_be_drained() {
     let mut cluster = three_nodes();
     cluster.add_node("");
     cluster.wait(75);
@@ -214,7 +214,7 @@ fn a_node_that_was_lost_with_its_first_replicas_can_be_removed() {
 }
 
 #[test]
-fn draining_nodes_are_emptied_with_all_that_one_change_can_do() {
+fn drain_replaces_several_voters_in_one_change() {
     let mut cluster = Cluster::new(&["", "", "", "", "", ""]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.add_shard(&[1, 2, 3], 0, 0);
@@ -229,7 +229,7 @@ fn draining_nodes_are_emptied_with_all_that_one_change_can_do() {
 }
 
 #[test]
-fn the_only_voter_of_system_leaves_in_two_steps() {
+fn drain_of_only_system_voter_takes_two_steps() {
     let mut cluster = Cluster::new(&["", ""]);
     cluster.add_shard(&[1], 0, 0);
     cluster.set_state(1, NodeState::Draining);
@@ -238,7 +238,7 @@ fn the_only_voter_of_system_leaves_in_two_steps() {
 }
 
 #[test]
-fn system_has_five_voters_while_five_nodes_last() {
+fn system_has_five_voters_with_five_active_nodes() {
     let mut cluster = Cluster::new(&["", "", "", "", "", ""]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.wait(300);
@@ -252,7 +252,7 @@ fn system_has_five_voters_while_five_nodes_last() {
 }
 
 #[test]
-fn a_fixed_threshold_keeps_the_number_of_voters() {
+fn fixed_threshold_keeps_voter_count() {
     let mut cluster = Cluster::new(&["", "", "", "", "", ""]);
     cluster.settings.threshold = Threshold::Fixed(3);
     cluster.add_shard(&[1, 2, 3], 0, 0);
@@ -263,7 +263,7 @@ fn a_fixed_threshold_keeps_the_number_of_voters() {
 }
 
 #[test]
-fn a_drain_leaves_as_many_voters_as_must_sign() {
+fn drain_keeps_enough_voters_to_sign() {
     let mut cluster = Cluster::new(&["", "", "", "", "", ""]);
     cluster.settings.threshold = Threshold::Fixed(4);
     cluster.add_shard(&[1, 3, 4, 5, 6], 0, 0);
@@ -274,7 +274,7 @@ fn a_drain_leaves_as_many_voters_as_must_sign() {
 }
 
 #[test]
-fn system_keeps_its_voters_while_too_few_can_sign_for_others() {
+fn system_keeps_voters_while_too_few_can_sign() {
     let mut cluster = Cluster::new(&["", "", "", ""]);
     cluster.settings.threshold = Threshold::Fixed(3);
     cluster.add_shard(&[1, 2, 3], 0, 0);
@@ -288,7 +288,7 @@ fn system_keeps_its_voters_while_too_few_can_sign_for_others() {
 }
 
 #[test]
-fn voters_spread_over_zones_before_loads_are_evened_out() {
+fn zone_spread_precedes_load_balancing() {
     let mut cluster = Cluster::new(&["a", "a", "b", "c"]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.add_shard(&[1, 2, 3], 100 * MIB, 0);
@@ -297,7 +297,7 @@ fn voters_spread_over_zones_before_loads_are_evened_out() {
 }
 
 #[test]
-fn a_lost_replica_prefers_a_new_zone_and_takes_any() {
+fn lost_replica_prefers_new_zone_but_accepts_any() {
     let mut cluster = Cluster::new(&["a", "b", "c", "a", "c"]);
     cluster.add_shard(&[1, 2, 3], 0, 0);
     cluster.wait(60);
@@ -309,7 +309,7 @@ fn a_lost_replica_prefers_a_new_zone_and_takes_any() {
 }
 
 #[test]
-fn a_drain_waits_for_the_best_zone() {
+fn drain_waits_for_best_zone() {
     let mut cluster = Cluster::new(&["a", "b", "c", "c", "a"]);
     for _ in 0..3 {
         cluster.add_shard(&[1, 2, 3], 0, 0);
@@ -321,7 +321,7 @@ fn a_drain_waits_for_the_best_zone() {
 }
 
 #[test]
-fn a_full_disk_takes_no_replica() {
+fn full_disk_receives_no_replica() {
     let mut cluster = three_nodes();
     cluster.add_node("");
     cluster.disk_bytes = 60 * MIB;
@@ -330,7 +330,7 @@ fn a_full_disk_takes_no_replica() {
 }
 
 #[test]
-fn leaders_leave_a_stopping_node_and_return_after_a_minute() {
+fn leaders_leave_stopping_node_and_return_after_a_minute() {
     let mut cluster = three_nodes();
     cluster.stopping.insert(NodeId(1));
     cluster.wait(5);
@@ -350,7 +350,7 @@ fn leaders_leave_a_stopping_node_and_return_after_a_minute() {
 }
 
 #[test]
-fn leaders_of_busy_shards_part() {
+fn leaders_of_busy_shards_are_spread() {
     let mut cluster = Cluster::new(&["", "", ""]);
     for shard in 0..6 {
         let nodes = [[1, 2, 3], [2, 3, 1], [3, 1, 2]][shard % 3];
@@ -367,7 +367,7 @@ fn leaders_of_busy_shards_part() {
 }
 
 #[test]
-fn a_new_leader_of_the_directory_waits_before_it_does_anything() {
+fn new_metadata_leader_waits_before_acting() {
     let mut cluster = three_nodes();
     cluster.add_node("");
     cluster.down.insert(NodeId(2));
@@ -379,7 +379,7 @@ fn a_new_leader_of_the_directory_waits_before_it_does_anything() {
         cluster.wait(15);
         let plan = cluster.plan();
         assert_eq!(plan.changes, []);
-        // Leaders may be evened out once nodes have reported steadily for a minute.
+        // Leaders may be rebalanced once nodes have reported steadily for a minute.
         let is_kept = |(shard, voter): (&ShardId, &Voter)| leaders[shard] == voter.node;
         assert!(waited_s >= 60 || plan.preferred.iter().all(is_kept), "after {waited_s} s");
     }

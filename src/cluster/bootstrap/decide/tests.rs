@@ -1,4 +1,4 @@
-//! Scenarios, and random schedules of probes, losses, delays and crashes.
+//! Tests of the bootstrap decisions: scenarios, and random schedules of probes, message loss, delays and crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +48,7 @@ fn view(me: u8, expect: usize, peers: &[u8]) -> FoundingView {
 }
 
 #[test]
-fn a_promise_to_somebody_who_is_gone_is_put_aside_unless_others_may_hold_to_it() {
+fn promise_is_abandoned_only_if_no_member_can_have_adopted_it() {
     let name = "n1".to_owned();
     let waits = Step::Wait(WaitReason::Proposer { name });
     let mut held = view(2, 3, &[3]);
@@ -68,7 +68,7 @@ fn a_promise_to_somebody_who_is_gone_is_put_aside_unless_others_may_hold_to_it()
 }
 
 #[test]
-fn the_lowest_name_proposes_and_the_others_wait() {
+fn proposer_is_node_with_lowest_name() {
     let founders: Vec<Founder> = (1..=3).map(founder).collect();
     assert_eq!(next_step(&view(1, 3, &[3, 2])), Step::Propose(founders));
     let name = "n1".to_owned();
@@ -78,13 +78,13 @@ fn the_lowest_name_proposes_and_the_others_wait() {
 }
 
 #[test]
-fn too_few_founders_are_waited_for() {
+fn bootstrap_waits_for_enough_initial_members() {
     let waits = Step::Wait(WaitReason::Founders { present: 2 });
     assert_eq!(next_step(&view(1, 3, &[2])), waits);
 }
 
 #[test]
-fn listed_nodes_that_are_silent_hold_up_a_choice_that_could_miss_them() {
+fn bootstrap_waits_for_unresponsive_peers_unless_majority_is_stable() {
     let mut minority = view(1, 1, &[]);
     (minority.unanswered, minority.is_stable) = (1, true);
     assert_eq!(next_step(&minority), Step::Wait(WaitReason::OtherNodes { unanswered: 1 }));
@@ -101,7 +101,7 @@ fn listed_nodes_that_are_silent_hold_up_a_choice_that_could_miss_them() {
 }
 
 #[test]
-fn a_known_cluster_goes_before_everything_and_two_are_an_error() {
+fn bootstrap_joins_existing_cluster_and_fails_on_two() {
     let mut seen = view(1, 3, &[2, 3]);
     seen.peers[1].cluster = Some(ClusterId([9; 16]));
     assert_eq!(next_step(&seen), Step::Join(ClusterId([9; 16])));
@@ -111,7 +111,7 @@ fn a_known_cluster_goes_before_everything_and_two_are_an_error() {
 }
 
 #[test]
-fn same_names_and_other_expectations_are_reported() {
+fn bootstrap_reports_duplicate_names_and_mismatched_expect() {
     let mut twins = view(1, 2, &[2, 3]);
     twins.peers[1].founder.name = "n2".to_owned();
     assert_eq!(next_step(&twins), Step::Wait(WaitReason::SameName { name: "n2".to_owned() }));
@@ -122,7 +122,7 @@ fn same_names_and_other_expectations_are_reported() {
 }
 
 #[test]
-fn a_promise_is_resumed_completed_or_let_go() {
+fn promise_is_resumed_completed_or_released() {
     let promise = genesis(7, &[1, 2, 3]);
     let mut proposer = view(1, 3, &[2, 3]);
     proposer.promise = Some(promise.clone());
@@ -150,7 +150,7 @@ fn a_promise_is_resumed_completed_or_let_go() {
 }
 
 #[test]
-fn a_proposer_withdraws_what_cannot_be_completed() {
+fn proposer_withdraws_genesis_that_cannot_complete() {
     let promise = genesis(7, &[2, 3, 4]);
     let mut proposer = view(2, 3, &[3, 4]);
     proposer.promise = Some(promise.clone());
@@ -219,7 +219,7 @@ enum Message {
     Adopt { promise: GenesisPromise },
 }
 
-/// A node: its standing is durable, the rest is lost in a crash.
+/// A simulated node. Its standing is durable; the rest is lost in a crash.
 struct Node {
     founder: Founder,
     standing: ClusterStanding,
@@ -484,7 +484,7 @@ impl World {
 }
 
 #[test]
-fn no_schedule_makes_two_clusters_and_calm_makes_one() {
+fn bootstrap_creates_exactly_one_cluster_under_any_schedule() {
     let (mut founded_in_disorder, mut released) = (0, 0);
     for seed in 0..20_000 {
         let mut world = World::new(seed);

@@ -119,10 +119,10 @@ async fn pass(client: TcpStream, server: TcpStream, left: u64, passed: Arc<Atomi
 
 type Outcome = Result<FetchResponse, Status>;
 
-/// How a misbehaving sender answers every request.
+/// How a misbehaving sender responds to every request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Behaviour {
-    /// Sends a piece that does not match its digest.
+    /// Sends a chunk that does not match its digest.
     Damages,
     /// Ends the stream at once.
     SaysNothing,
