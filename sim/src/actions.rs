@@ -1,7 +1,7 @@
 //! External actions on the cluster: requests and faults, as plain data with a timestamp.
 //!
-//! Owns the generation of a run's action list. The list is all that shrinking changes, and a replay needs only it and
-//! the seed. Must never inspect the cluster: whether an action is possible is decided when it executes.
+//! Shrinking changes only the action list, and a replay needs only the list and the seed. Actions are generated without
+//! inspecting the cluster; whether one is possible is decided when it executes.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +33,7 @@ pub enum Act {
     Request(Request),
     /// A fault or an operator command.
     Fault(DrawnFault),
-    /// Everything is repaired; the final checks start here.
+    /// Heals all faults and starts the final checks.
     Heal,
 }
 
@@ -51,7 +51,7 @@ pub struct Request {
     pub key: u32,
     /// The node that gets the first attempt.
     pub node: u32,
-    /// Sends the request again after the answer, like a client that lost the answer.
+    /// Resends the request after the response, like a client that lost the response.
     pub repeats: bool,
 }
 

@@ -27,8 +27,8 @@ pub(crate) fn shards(disk: &Disk) -> Vec<ShardId> {
     disk.range(Family::Vaults, &from, &to).filter_map(|(key, _)| split_shard_row_key(key)).collect()
 }
 
-/// Loads one shard as a node does when it boots, and replaces the beginning of a damaged log. Also returns whether the
-/// replica lost entries that it may have acknowledged.
+/// Loads one shard as a node does at startup, and resets a corrupt log. Also returns whether the replica lost entries
+/// that it may have acknowledged.
 pub(crate) fn load_shard(
     disk: &mut Disk,
     node: NodeId,
@@ -84,7 +84,7 @@ pub(crate) fn stored_promise(disk: &Disk, shard: ShardId) -> PromiseRow {
     row.and_then(|row| PromiseRow::decode(&row).ok()).unwrap_or_default()
 }
 
-/// The term and index of the last entry that a log has or had; `None` if it cannot be read.
+/// The term and index of a log's last entry, even if truncated; `None` if it is unreadable.
 pub(crate) fn last_entry(disk: &Disk, shard: ShardId) -> Option<(u64, u64)> {
     let (from, to) = raft_entry_range(shard, 0, u64::MAX);
     if let Some(key) = disk.last_key(Family::Raft, (&from, &to)).ok()? {

@@ -1,7 +1,7 @@
-//! How much may be broken at the same time.
+//! The fault budget: which faults may be injected at the same time.
 //!
-//! Owns the limit that the product promises to survive (`docs/specs/invariants.md`): in every shard a majority of the
-//! copies is intact. Must never be stricter: a second fault that is never tried is a fault that is never found.
+//! The budget matches the fault tolerance in `docs/specs/invariants.md`: every shard keeps a quorum of intact replicas.
+//! It must not be stricter, because bugs under overlapping faults would then go untested.
 
 use ledger_shard_core::view::Family;
 use ledger_types::{NodeId, ReplicaId, ShardId};
@@ -18,18 +18,18 @@ pub(crate) struct LostMember {
     pub(crate) place: usize,
     pub(crate) replica_id: ReplicaId,
     pub(crate) node: NodeId,
-    /// Its successor is placed on another node where possible.
+    /// True if its replacement goes to another node where possible.
     pub(crate) moves_away: bool,
 }
 
 impl ShardPlan {
-    /// The members whose disks are lost and that were not replaced yet.
+    /// True if the member at `place` has lost its disk and was not replaced yet.
     fn is_lost(&self, place: usize) -> bool {
         let is_changing = matches!(self.change, Some(Change::Replace { old, lost: Some(_), .. }) if old.0 == place);
         is_changing || self.lost.iter().any(|one| one.place == place)
     }
 
-    /// The place to which a new replica comes.
+    /// The slot that is receiving a new replica.
     fn incoming(&self) -> Option<usize> {
         match self.change {
             Some(Change::Replace { place, .. } | Change::Learn { place, .. }) => Some(place),
@@ -37,7 +37,7 @@ impl ShardPlan {
         }
     }
 
-    /// The place of a living replica that is being replaced.
+    /// The slot of a live replica that is being replaced.
     fn leaving(&self) -> Option<usize> {
         match self.change {
             Some(Change::Replace { old, lost: None, .. }) => Some(old.0),
@@ -47,7 +47,7 @@ impl ShardPlan {
 }
 
 impl World {
-    /// True if the disk at a place may be lost now.
+    /// True if the disk at `place` may be lost now.
     pub(crate) fn may_lose(&self, place: usize) -> bool {
         !self.is_second_fault_of_moving(place)
             && self.plans.iter().all(|plan| {
@@ -61,11 +61,11 @@ impl World {
             })
     }
 
-    /// True if this row may be damaged now.
+    /// True if this row may be corrupted now.
     pub(crate) fn may_damage(&self, place: usize, (family, key): (Family, &[u8])) -> bool {
         let (shard, part) = self.part_at(place, family, key);
         let Some(plan) = self.plan_of(shard) else {
-            // What is left of a shard that was removed could cost a node that restarts before it has deleted it.
+            // Corrupt leftovers of a removed shard could fail a node that restarts before deleting them.
             return !self.hand_overs.is_on();
         };
         if self.is_second_fault_of_moving(place) || self.is_left_behind(place, family, key) {
@@ -82,23 +82,24 @@ impl World {
             || (part == Part::Log && self.lacks_state(place, shard))
             || (part == Part::State && self.lacks_log(place, shard));
         match costs_node {
-            // If what costs the node is deleted before anybody reads it, the replica lives on without its state.
+            // If the fatal corruption is deleted before it is read, the replica keeps running without its state.
             true => {
                 let lives_on = part == Part::State && is_member;
                 self.may_lose(place) && (!lives_on || self.survives(plan, (place, part)))
             }
-            // A node that restarts before it has deleted a removed replica may be refused for that one's log.
+            // A node that restarts before deleting a removed replica may fail to start because of that replica's log.
             false if !is_member => part == Part::State,
             false if part == Part::Log && is_leaving(plan, place) => false,
             false => self.survives(plan, (place, part)),
         }
     }
 
-    /// True if a shard survives that the copy at a place loses this part of it, or everything for [`Part::Node`]. Either
-    /// a majority of the copies is intact then. Or a majority still has its logs, every quorum includes an intact copy,
-    /// and one of them has everything that is committed (`docs/decisions/0024-damaged-replicas.md`). No copy without its
-    /// state may have later entries: after a restart it does not know who votes, so it could not lead, and would vote for
-    /// nobody else.
+    /// True if a shard survives the replica at `place` losing this part, or everything for [`Part::Node`].
+    ///
+    /// Either a quorum of replicas remains intact, or a quorum still has its logs, every quorum includes an intact
+    /// replica, and one intact replica has all committed entries (`docs/decisions/0024-damaged-replicas.md`). No
+    /// replica without state may have later entries: after a restart it does not know the voters, so it could not lead,
+    /// and would reject every other candidate.
     fn survives(&self, plan: &ShardPlan, (place, part): (usize, Part)) -> bool {
         if self.is_resizing(plan) {
             return false;
@@ -113,8 +114,8 @@ impl World {
             let last = boot::last_entry(&self.nodes[there].disk, plan.shard);
             let lacks_state = is_harmed || self.lacks_state(there, plan.shard);
             if lacks_state {
-                // Also one that is leaving or whose node is doomed: nobody can count on it, but until it is gone it votes,
-                // and could commit with another one what no intact copy has.
+                // Includes a replica that is leaving or whose node is doomed. It cannot be relied on, but until it is
+                // gone it votes, and could help commit entries that no intact replica has.
                 without_state += 1;
                 last_without_state = last_without_state.max(last);
             }
@@ -136,9 +137,10 @@ impl World {
                 && is_one_level)
     }
 
-    /// True if the process at a place may end now and lose all but the first `kept` of its unsynced batches. What
-    /// [`World::survives`] found when a disk was harmed has to stay true: where a shard needs the vote of a copy that does
-    /// not know who votes, one that could lead has as many entries. Newer ones may be synced on that copy's disk alone.
+    /// True if the process at `place` may crash now and lose all but the first `kept` of its unsynced batches. The
+    /// condition of [`World::survives`] must keep holding: if a shard needs the vote of a replica that does not know
+    /// the voters, some possible leader must have as many entries. Newer entries may be synced only on that replica's
+    /// disk.
     pub(crate) fn may_crash(&self, place: usize, kept: usize) -> bool {
         let mut plans = self.plans.iter().filter(|plan| plan.members.contains_key(&place));
         plans.all(|plan| self.can_elect(plan, (place, kept)))
@@ -165,7 +167,7 @@ impl World {
         candidates.map(last).max() >= unaware.into_iter().map(last).max()
     }
 
-    /// True if a replica knows who votes, after a restart of its process or without one.
+    /// True if a replica knows the shard's voters, optionally after a restart.
     fn knows_voters(&self, place: usize, shard: ShardId, restarts: bool) -> bool {
         let node = &self.nodes[place];
         let seen = node.seen(shard).filter(|_| !restarts);
@@ -173,8 +175,8 @@ impl World {
             || boot::shard_row(&node.disk, shard).is_ok_and(|row| !row.conf_state.voters.is_empty())
     }
 
-    /// True while any number of the shard's members change. Faults of disks wait for its end: the new members do not have
-    /// the state yet, and the change needs a majority of both sets.
+    /// True during a multi-member configuration change. Disk faults wait until it ends: the new members have no state
+    /// yet, and the change needs a quorum of both configurations.
     fn is_resizing(&self, plan: &ShardPlan) -> bool {
         matches!(plan.change, Some(Change::Resize))
     }
@@ -184,7 +186,7 @@ impl World {
         plan.is_lost(place) || self.nodes[place].is_lost
     }
 
-    /// True if the replica at a place has applied its own removal. The change of members may not have ended yet.
+    /// True if the replica at `place` has applied its own removal. The membership change may still be in progress.
     fn has_left(&self, place: usize, shard: ShardId) -> bool {
         let node = &self.nodes[place];
         boot::shard_row(&node.disk, shard)
@@ -202,7 +204,7 @@ impl World {
         self.has_log(plan, place) && !self.lacks_state(place, plan.shard)
     }
 
-    /// True if a node will be replaced once somebody reads what is damaged.
+    /// True if a node will have to be replaced once its corrupt rows are read.
     pub(crate) fn is_doomed(&self, place: usize) -> bool {
         if !self.nodes[place].disk.is_damaged() {
             return false;
@@ -216,7 +218,7 @@ impl World {
         parts.iter().any(is_lost)
     }
 
-    /// True if the state of a replica is incomplete or damaged.
+    /// True if the state of a replica is incomplete or corrupt.
     fn lacks_state(&self, place: usize, shard: ShardId) -> bool {
         let node = &self.nodes[place];
         let process = node.process.as_ref();
@@ -238,7 +240,7 @@ impl World {
         promise.lost_term > 0 && last.is_none_or(|(term, _)| term <= promise.lost_term)
     }
 
-    /// True if another copy of a shard at this place is not intact. `None` for any shard.
+    /// True if a shard with a replica at `place` has another replica that is not intact. `None` matches any shard.
     pub(crate) fn is_second_fault(&self, place: usize, shard: Option<ShardId>) -> bool {
         let mut plans = self.plans.iter().filter(|plan| {
             plan.members.contains_key(&place) && shard.is_none_or(|shard| plan.shard == shard)
@@ -248,7 +250,7 @@ impl World {
         })
     }
 
-    /// What is still to be repaired in a shard after all faults.
+    /// Describes the first pending repair of a shard after all faults have ended.
     pub(crate) fn unrepaired(&self, plan: &ShardPlan) -> Option<String> {
         let shard = plan.shard;
         if let Some(lost) = plan.lost.front() {
@@ -258,23 +260,23 @@ impl World {
         plan.members.keys().chain(learner).find_map(|&place| {
             let parts = self.damaged_parts(place);
             let part = parts.into_iter().find(|(damaged, _)| *damaged == shard);
-            part.map(|part| format!("damage at {place} is not repaired: {part:?}"))
+            part.map(|part| format!("corruption on node {place} is not repaired: {part:?}"))
         })
     }
 
-    /// True if no copy of the shard is damaged, lost or being created, and the shard hands nothing over.
+    /// True if no replica of the shard is corrupt, lost or being created, and no vault move involves the shard.
     pub(crate) fn is_whole(&self, plan: &ShardPlan) -> bool {
         !self.hand_overs.involves(plan.shard) && self.has_all_copies(plan)
     }
 
-    /// True if no copy of the shard is damaged, lost or being created.
+    /// True if no replica of the shard is corrupt, lost or being created.
     pub(crate) fn has_all_copies(&self, plan: &ShardPlan) -> bool {
         let is_still = plan.change.is_none() && plan.lost.is_empty();
         is_still && plan.members.keys().all(|&place| self.is_intact(plan, place))
     }
 }
 
-/// True if another replica is to replace the one at a place.
+/// True if the replica at `place` is being replaced.
 fn is_leaving(plan: &ShardPlan, place: usize) -> bool {
     matches!(plan.change, Some(Change::Replace { old: (there, _), .. }) if there == place)
 }
@@ -302,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn two_copies_of_three_never_lack_their_state_while_both_may_vote() {
+    fn budget_forbids_two_of_three_voters_without_state() {
         type Harm = fn(&mut World, usize);
         let harms: [(&str, Harm); 3] = [
             ("another shard dooms its node", |world, place| {
@@ -343,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn no_crash_leaves_the_newest_entries_to_a_copy_that_does_not_know_who_votes() {
+    fn budget_forbids_crash_that_prevents_an_election() {
         let mut world = World::ended(SEED);
         let members: Vec<usize> = world.plans[NUMBER].members.keys().copied().collect();
         let &[first, second, third] = &members[..] else { panic!("three members: {members:?}") };

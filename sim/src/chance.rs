@@ -1,6 +1,6 @@
 //! Seeded randomness: one stream per purpose, so that draws for one purpose do not shift the others.
 //!
-//! Owns the generator. Nothing else in this crate may produce randomness.
+//! This is the only source of randomness in the crate.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
@@ -20,7 +20,7 @@ pub(crate) enum Purpose {
     Clients = 5,
     /// Forged messages.
     Hostile = 6,
-    /// Vaults that move.
+    /// Vault moves.
     HandOvers = 7,
     /// The settings of quiescence.
     Quiescence = 8,

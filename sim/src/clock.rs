@@ -1,6 +1,5 @@
-//! A node's clocks: a monotonic one with its own rate, and a wall clock that may jump.
-//!
-//! Owns the conversion between simulated time and a node's time.
+//! A node's simulated clocks: a monotonic one that drifts, and a wall clock that may jump. Converts between simulated
+//! time and node time.
 
 use ledger_shard_core::effects::Now;
 
@@ -74,13 +73,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drift_moves_one_clock_and_jumps_the_other() {
+    fn drift_affects_monotonic_clock_and_offset_affects_wall_clock() {
         let mut clock = Clock::start(5_000_000, 1_000_000, 100_000);
         assert_eq!(clock.now(2_000_000).monotonic_ms, 6_100);
         let due = clock.when(6_150);
         assert!(clock.now(due).monotonic_ms >= 6_150 && clock.now(due - 2).monotonic_ms < 6_150);
         clock.set_drift(2_000_000, -500_000);
-        assert_eq!(clock.now(4_000_000).monotonic_ms, 7_100, "it goes on from where it was");
+        assert_eq!(clock.now(4_000_000).monotonic_ms, 7_100, "the clock is continuous");
         let before = clock.now(4_000_000).wall_ns;
         clock.set_wall_offset(-1);
         assert_eq!(clock.now(4_000_000).wall_ns, before - 1_000_000);

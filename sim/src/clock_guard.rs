@@ -1,7 +1,7 @@
-//! Nodes that watch their own clocks: one whose clock is wrong leaves the lead of its shards to others.
+//! Clock skew faults and their detection: a node with a skewed clock transfers its leaderships away.
 //!
-//! Owns when a clock jumps and when each node checks its own. The result and the schedule of transfers are production
-//! code. Must never let a majority of clocks be wrong, nor tell a node the simulated time.
+//! The simulator decides when a clock jumps and when each node checks its own. Detection and the transfer schedule are
+//! production code. Only a minority of clocks is ever skewed, and nodes never see the simulated time.
 
 use std::collections::BTreeSet;
 
@@ -13,20 +13,20 @@ use crate::world::World;
 
 /// The production default of `LEDGER_CLOCK_SKEW_MAX_MS`.
 const SKEW_MAX_NS: u64 = 500_000_000;
-/// Pause between two checks, as in production.
+/// Interval between checks, as in production.
 const CHECK_MS: u64 = 250;
 
-/// What a process remembers between two checks of its clock.
+/// A process's state between checks of its clock.
 #[derive(Default)]
 pub(crate) struct ClockGuard {
     checked_ms: u64,
     transfers: LeadershipTransfers,
-    /// Places whose clock was wrong when this node last heard them.
+    /// Slots whose clock was skewed in the last message that this node received from them.
     pub(crate) heard_wrong: BTreeSet<usize>,
 }
 
 impl World {
-    /// Sets a wall clock to any time. False if too many others are wrong, or are remembered as wrong.
+    /// Makes a wall clock jump. Returns false if too many others are skewed, or were when last observed.
     pub(crate) fn jump_clock(&mut self, place: usize, pick: u64) -> bool {
         let mut wrong = self.wrong_clocks();
         wrong.insert(place);
@@ -39,7 +39,7 @@ impl World {
         true
     }
 
-    /// The places whose clocks are wrong, or are remembered as wrong.
+    /// The slots whose clocks are skewed, or were when last observed.
     fn wrong_clocks(&self) -> BTreeSet<usize> {
         let is_wrong = |one: &usize| self.nodes[*one].clock.wall_offset_ms() != 0;
         let heard = self.nodes.iter().filter_map(|node| node.process.as_ref());
@@ -47,14 +47,14 @@ impl World {
         (0..self.nodes.len()).filter(is_wrong).chain(heard).collect()
     }
 
-    /// True if an operator may change the members of a shard now. A node may be left with a smaller shard, whose members'
-    /// clocks are then the only ones that it asks.
+    /// True if an operator may change a shard's membership now. A node may be left with a smaller shard, and then
+    /// compares its clock with fewer peers.
     pub(crate) fn may_shrink(&self) -> bool {
         self.wrong_clocks().len() <= (VOTERS_MIN - 1) / 2
     }
 
-    /// A minority for every node: each asks as many clocks as the largest shard that it knows has members. That can be the
-    /// smallest one while replicas come, go or are damaged.
+    /// The number of skewed clocks that is a minority for every node. Each node compares as many clocks as its largest
+    /// known shard has members, which can be the minimum while replicas are joining, leaving or corrupt.
     fn wrong_clocks_max(&self) -> usize {
         if !self.plans.iter().all(|plan| self.has_all_copies(plan)) {
             return (VOTERS_MIN - 1) / 2;
@@ -70,8 +70,8 @@ impl World {
         (members - 1) / 2
     }
 
-    /// Sets all clocks right but as many as the smallest shard can bear. Done when a replica starts that does not know its
-    /// members: its node may know only smaller shards until it gets the state, and asks no more clocks than those have.
+    /// Corrects all skewed clocks except as many as the smallest shard tolerates. Called when a replica starts without
+    /// knowing its membership: until it has state, its node may know only smaller shards, and compares fewer clocks.
     pub(crate) fn set_clocks_right(&mut self) {
         let wrong = self.nodes.iter_mut().filter(|node| node.clock.wall_offset_ms() != 0);
         wrong.skip((VOTERS_MIN - 1) / 2).for_each(|node| node.clock.set_wall_offset(0));
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// True if a node knows that its clock is wrong.
+    /// True if a node has detected that its clock is skewed.
     pub(crate) fn has_wrong_clock(&self, place: usize) -> bool {
         let process = self.nodes[place].process.as_ref();
         process.is_some_and(|process| process.clocks.is_off())
@@ -117,7 +117,7 @@ mod tests {
     use crate::faults::{Fault, Repair};
 
     #[test]
-    fn a_node_that_lost_its_disk_finds_at_most_one_wrong_clock() {
+    fn wiped_node_restarts_with_at_most_one_skewed_clock() {
         let mut world = World::ended(4);
         let mut members = world.plans[0].members.keys().copied();
         let place = members.find(|place| world.may_lose(*place)).expect("no fault is left");

@@ -1,7 +1,7 @@
-//! Damaged rows: found by whoever reads them, and repaired replica by replica, as the driver does in production.
+//! Corrupt rows: detected on read and repaired per replica, as by the production driver.
 //!
-//! Owns what a process knows of its damaged replicas, and what it tells the core. Must never repair anything itself: the
-//! core asks for a new state, or for a log that begins anew.
+//! This module tracks each process's corrupt replicas and reports them to the core. It repairs nothing itself: the core
+//! requests a new state or a log reset.
 
 use std::collections::BTreeSet;
 
@@ -15,21 +15,21 @@ use crate::boot;
 use crate::disk::DAMAGE;
 use crate::world::{Phase, World};
 
-/// Pause between two scrubs of a damaged disk.
+/// Interval between scrubs of a corrupt disk.
 pub(crate) const SCRUB_US: u64 = 1_000_000;
 
-/// What a row is a part of.
+/// The kind of data that a row belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Part {
     /// The replica's log, its bounds or its hard state.
     Log,
-    /// The state that the log led to.
+    /// The replica's applied state.
     State,
-    /// The node's own rows. Without them it does not start.
+    /// Node-local rows, which the node needs to start.
     Node,
 }
 
-/// The part of which replica a row is. `shard_of` tells whose a vault's rows are.
+/// The shard and part that a row belongs to. `shard_of` maps a vault to its owner.
 fn part_of(family: Family, key: &[u8], shard_of: impl Fn(VaultRef) -> ShardId) -> (ShardId, Part) {
     let number = |from: usize| {
         let bytes = key.get(from..from + 8).and_then(|bytes| bytes.try_into().ok());
@@ -47,7 +47,7 @@ fn part_of(family: Family, key: &[u8], shard_of: impl Fn(VaultRef) -> ShardId) -
 }
 
 impl World {
-    /// A row of a replica's state cannot be read. The replica goes on as far as it can.
+    /// Reports an unreadable state row. The replica keeps running where it can.
     pub(crate) fn unreadable(&mut self, place: usize, shard: ShardId) {
         let Some(process) = &mut self.nodes[place].process else { return };
         if process.damaged.contains_key(&shard) {
@@ -56,7 +56,7 @@ impl World {
         process.damaged.insert(shard, false);
         let sleeps = process.hibernated.contains_key(&shard);
         self.counts.damage_found += 1;
-        self.report(|| format!("node {place} shard {shard} is damaged"));
+        self.report(|| format!("node {place} shard {shard} is corrupt"));
         self.open(place, shard, false);
         let Some(process) = &mut self.nodes[place].process else { return };
         process.inbox.push(Input::Damaged { shard, is_stopped: false });
@@ -67,7 +67,7 @@ impl World {
     }
 
     /// Applies committed entries of several shards. If that fails, or a shard's state machine is stopped, each shard is
-    /// applied by itself, so that the others continue.
+    /// applied separately, so that the others continue.
     pub(crate) fn apply(
         &mut self,
         place: usize,
@@ -89,8 +89,8 @@ impl World {
             let Some(process) = &self.nodes[place].process else { return };
             if !process.is_stopped(shard) {
                 let Err(fault) = self.apply_entries(place, one, &theirs) else { continue };
-                // Commands of `_system` pass the fault on in one of their own. An adopted vault may have gone, or become older,
-                // when a damaged state was replaced here.
+                // Compared as text, because `_system` commands wrap the error in their own. An adopted vault may also
+                // be missing or older after a corrupt state was replaced on this node.
                 if fault.to_string() != DAMAGE.to_string() && !self.may_lack_vault(place, &one[0]) {
                     return self.fail("apply", format!("node {place}: {fault}"));
                 }
@@ -99,7 +99,7 @@ impl World {
                 process.inbox.push(Input::Damaged { shard, is_stopped: true });
                 self.counts.damage_found += 1;
                 self.report(|| {
-                    format!("node {place} shard {shard} cannot apply an entry: {fault}")
+                    format!("node {place} shard {shard} failed to apply an entry: {fault}")
                 });
             }
             theirs.iter().for_each(|asked| self.unanswered(asked.token));
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// Reads everything on a node's disk, and again later as long as a replica there is damaged.
+    /// Scrubs a node's disk. Repeated while the disk has corrupt rows.
     pub(crate) fn scrub(&mut self, place: usize) {
         if self.nodes[place].process.is_none() || self.nodes[place].pauses > 0 {
             return;
@@ -155,8 +155,8 @@ impl World {
         }
     }
 
-    /// Names the members of their shards to replicas that lost the state which says it, as production does from its copy
-    /// of the metadata.
+    /// Supplies the membership to replicas that lost the state containing it, as production does from its metadata
+    /// cache.
     pub(crate) fn name_members(&mut self) {
         for place in 0..self.nodes.len() {
             let Some(process) = self.nodes[place].awake() else { continue };
@@ -177,19 +177,19 @@ impl World {
         }
     }
 
-    /// The damaged parts of the replicas that are on a node now.
+    /// The corrupt parts of a node's replicas.
     pub(crate) fn damaged_parts(&self, place: usize) -> BTreeSet<(ShardId, Part)> {
         let damaged = self.nodes[place].disk.damaged();
         damaged.map(|(family, key)| self.part_at(place, family, key)).collect()
     }
 
-    /// The part of which replica a row on a node is.
+    /// The shard and part that a row on a node belongs to.
     pub(crate) fn part_at(&self, place: usize, family: Family, key: &[u8]) -> (ShardId, Part) {
         part_of(family, key, |vault| self.owner_at(place, vault))
     }
 
-    /// The shard whose vault this is on a node, whether its row is damaged or not. Without a row, the shard that is to
-    /// have it.
+    /// The vault's owner according to its row on a node, even a corrupt one. Without a row, the owner according to
+    /// `_system`.
     pub(crate) fn owner_at(&self, place: usize, vault: VaultRef) -> ShardId {
         let key = vault_row_key(vault);
         let after = [&key[..], &[0]].concat();
@@ -198,7 +198,7 @@ impl World {
         row.map_or_else(|| self.hand_overs.owner(vault).0, |row| row.owner)
     }
 
-    /// True if a row of a replica's state is damaged.
+    /// True if a row of a replica's state is corrupt.
     pub(crate) fn has_damaged_state(&self, place: usize, shard: ShardId) -> bool {
         let disk = &self.nodes[place].disk;
         disk.is_damaged() && self.damaged_parts(place).contains(&(shard, Part::State))
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_is_a_part_of_its_shard() {
+    fn part_of_maps_every_row_to_its_shard() {
         let (shard, vault) = (ShardId(3), VaultRef::new(4, 1));
         for (family, key, part) in [
             (Family::Meta, promise_key(shard), Part::Node),

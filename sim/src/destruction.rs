@@ -1,7 +1,7 @@
-//! Replicas that were removed from living nodes: each gets a tombstone, and its node destroys it step by step.
+//! Deletion of replicas removed from live nodes: each gets a tombstone, and its node destroys it step by step.
 //!
-//! Owns the tombstones, in place of `_system`, and the crashes between the steps; the steps are production code. Must
-//! never let a node act on anything but a tombstone.
+//! The simulator keeps the tombstones in place of `_system`, and injects crashes between the steps, which are
+//! production code. A node deletes a replica only if it has a tombstone.
 
 use std::collections::BTreeSet;
 
@@ -21,12 +21,12 @@ use crate::installation::Marker;
 use crate::members::{Change, ShardPlan};
 use crate::world::{Phase, Work, World};
 
-/// How often, per million, a node's copy of the metadata does not have a tombstone yet when the node looks.
+/// Probability, per million, that a node's metadata cache does not have a tombstone yet at a poll.
 const STALE: u64 = 500_000;
-/// How often, per million, the process crashes after a step.
+/// Probability, per million, that the process crashes after a step.
 const CRASHES: u64 = 150_000;
 
-/// A replica that left its shard while its node lives on.
+/// A replica that was removed from its shard while its node stays alive.
 #[derive(Clone, Copy, Debug)]
 struct Tombstone {
     place: usize,
@@ -34,10 +34,10 @@ struct Tombstone {
     ended: StoppedReplica,
 }
 
-/// What `_system` knows of removed replicas.
+/// The removed replicas, as `_system` would record them.
 #[derive(Default)]
 pub(crate) struct RemovedReplicas {
-    /// Those that may still be on a disk.
+    /// Removed replicas that may still be on a disk.
     tombstones: Vec<Tombstone>,
     /// Nodes that had a shard and destroyed it.
     homes: BTreeSet<(ShardId, NodeId)>,
@@ -83,7 +83,7 @@ impl World {
         }
     }
 
-    /// The core has ended a replica, and the stages are through with it.
+    /// Starts deleting a replica that the core has stopped and the stages have finished with.
     pub(crate) fn begin_destruction(&mut self, place: usize, ended: StoppedReplica) {
         let is_known = self.removed.tombstones.iter().any(|stone| stone.ended == ended);
         if !is_known {
@@ -151,8 +151,8 @@ impl World {
         is_done
     }
 
-    /// Deletes what is left on a node of vaults that live elsewhere: nobody else would replace these rows if they are
-    /// damaged. Production waits for ten minutes, and this until the faults are over.
+    /// Deletes the local data of moved vaults, whose corrupt rows would otherwise never be replaced. Production waits
+    /// ten minutes; the simulator waits until the faults are over.
     pub(crate) fn delete_left_over(&mut self) {
         if !self.hand_overs.is_on() || !matches!(self.phase, Phase::Recovering(_)) {
             return;
@@ -195,7 +195,8 @@ impl World {
         left_over.collect()
     }
 
-    /// Finishes the destructions that a crash interrupted, before anything runs. False if the disk is damaged.
+    /// Finishes the destructions that a crash interrupted, before any replica starts. Returns false if the disk is
+    /// corrupt.
     pub(crate) fn finish_destructions(&mut self, place: usize) -> bool {
         let Ok(marked) = marked(&self.nodes[place].disk) else { return false };
         for ended in marked {
@@ -232,7 +233,7 @@ impl World {
             let disk = &self.nodes[place].disk;
             if let Some(vault) = abandoned_vault(disk) {
                 let detail = format!("node {place} still has data of vault {vault}");
-                return self.fail("nothing is left", detail);
+                return self.fail("no leftover data", detail);
             }
             let (from, to) = vault_rows_range();
             let rows = disk.range(Family::Vaults, &from, &to);
@@ -248,12 +249,12 @@ impl World {
                 .into_iter()
                 .find(|shard| !self.plans.iter().any(|plan| plan.shard == *shard && is_here(plan)));
             if let Some(shard) = stray {
-                self.fail("nothing is left", format!("node {place} still has rows of {shard}"));
+                self.fail("no leftover data", format!("node {place} still has rows of {shard}"));
             }
         }
     }
 
-    /// The replicas of a shard whose rows must be on the disks at their places.
+    /// The replicas of a shard whose rows must be on disk, with their slots.
     fn stored_members(&self, plan: &ShardPlan) -> Vec<(usize, ReplicaId)> {
         let (lost, new) = match plan.change {
             Some(Change::Resize) => return self.resizes[&plan.shard].places(),
@@ -271,7 +272,7 @@ impl World {
     }
 }
 
-/// The first vault that has data, but no row that tells whose it is.
+/// The first vault that has data but no vault row.
 fn abandoned_vault(disk: &Disk) -> Option<VaultRef> {
     VAULT_FAMILIES.into_iter().find_map(|family| {
         let (mut from, end) = (Vec::new(), vec![u8::MAX; VaultRef::LEN]);
@@ -286,7 +287,7 @@ fn abandoned_vault(disk: &Disk) -> Option<VaultRef> {
     })
 }
 
-/// The rows of the last step, with each range as the rows that are in it.
+/// The writes of the last step, with range deletes expanded into point deletes.
 fn last_rows(
     disk: &Disk,
     shard: ShardId,

@@ -1,7 +1,7 @@
-//! A node's disk: rows, unsynced batches, and rows with flipped bits.
+//! A simulated disk: rows, unsynced batches and corrupt rows.
 //!
-//! Owns what survives a crash. A batch survives completely or not at all, as in the real store, whose records have
-//! checksums. Must never return a damaged row: its checksum reveals the damage.
+//! A batch survives a crash completely or not at all, as in the real store, whose records have checksums. For the same
+//! reason, reading a corrupt row always returns an error instead of bad data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,8 +12,8 @@ use ledger_types::VaultRef;
 
 use crate::boot::delete;
 
-/// The error for reading a damaged row.
-pub(crate) const DAMAGE: ReadFault = ReadFault::Corrupt { what: "a row has another checksum" };
+/// The error for reading a corrupt row.
+pub(crate) const DAMAGE: ReadFault = ReadFault::Corrupt { what: "row checksum mismatch" };
 
 /// A row's value before a batch changed it.
 type PreviousRow = (Family, Vec<u8>, Option<Vec<u8>>);
@@ -62,7 +62,7 @@ impl Disk {
         rows.into_iter().for_each(|row| drop(self.replace(row)));
     }
 
-    /// Writes a row, which ends its damage. Returns what was there.
+    /// Writes a row, which clears any corruption. Returns the previous value.
     fn replace(&mut self, RowWrite { family, key, value }: RowWrite) -> PreviousRow {
         if !self.damaged.is_empty() {
             self.damaged.remove(&(family, key.clone()));
@@ -97,8 +97,8 @@ impl Disk {
         self.unsynced.clear();
     }
 
-    /// Simulates a power loss: only the first `kept` of the unsynced batches survive. A row that is gone with its batch
-    /// takes its damage with it: nothing is left there that a read could find, or a repair replace.
+    /// Simulates a power loss: only the first `kept` of the unsynced batches survive. A row that is lost with its batch
+    /// no longer counts as corrupt, since no read could detect it and no repair could replace it.
     pub(crate) fn crash(&mut self, kept: usize) {
         while self.unsynced.len() > kept {
             let batch = self.unsynced.pop_back().expect("just counted");
@@ -115,7 +115,7 @@ impl Disk {
         self.damaged.retain(|(family, key)| families[*family as usize].contains_key(key));
     }
 
-    /// A row of these families, chosen among all of them; `None` if there are none.
+    /// A row of these column families, selected by `pick`; `None` if there are none.
     pub(crate) fn any_row(&self, families: &[Family], pick: u64) -> Option<(Family, Vec<u8>)> {
         let rows = |family: Family| &self.families[family as usize];
         let count: usize = families.iter().map(|&family| rows(family).len()).sum();
@@ -134,12 +134,12 @@ impl Disk {
         self.damaged.insert((family, key));
     }
 
-    /// The damaged rows.
+    /// The corrupt rows.
     pub(crate) fn damaged(&self) -> impl Iterator<Item = (Family, &[u8])> {
         self.damaged.iter().map(|(family, key)| (*family, key.as_slice()))
     }
 
-    /// The last key of a range. Errors if its row is damaged.
+    /// The last key of a range. Returns an error if its row is corrupt.
     pub(crate) fn last_key(
         &self,
         family: Family,
@@ -150,12 +150,12 @@ impl Disk {
         Ok(Some(key.to_vec()))
     }
 
-    /// True if any row is damaged, detected or not.
+    /// True if any row is corrupt, detected or not.
     pub(crate) fn is_damaged(&self) -> bool {
         !self.damaged.is_empty()
     }
 
-    /// The rows in a key range, including damaged ones.
+    /// The rows in a key range, including corrupt ones.
     pub(crate) fn range<'a>(
         &'a self,
         family: Family,
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_keeps_a_prefix_of_whole_batches() {
+    fn crash_keeps_a_prefix_of_whole_batches() {
         for kept in 0..=3 {
             let mut disk = Disk::default();
             let first = disk.write([put(1, 1), put(2, 1)]);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn erased_rows_are_back_after_a_crash_and_nothing_else_is_erased() {
+    fn crash_restores_erased_vault() {
         let (vault, next) = (VaultRef::new(1, 7), VaultRef::new(1, 8));
         let row = |family, vault: VaultRef, value| {
             let key = [&vault.to_bytes()[..], &[5]].concat();
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_row_is_refused_until_it_is_written_again() {
+    fn corrupt_row_is_unreadable_until_rewritten() {
         let mut disk = Disk::default();
         assert_eq!(disk.any_row(&Family::ALL, 3), None);
         disk.write([put(1, 1), put(2, 1)]);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_goes_with_a_row_that_a_crash_removes_and_stays_with_all_others() {
+    fn crash_clears_corruption_only_of_removed_rows() {
         let mut disk = Disk::default();
         disk.write([put(1, 1), put(2, 1)]);
         disk.sync();

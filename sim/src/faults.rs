@@ -1,7 +1,7 @@
-//! Faults and operator commands: what each does, and how it ends.
+//! Fault injection and operator commands: the effect of each, and how it is healed.
 //!
-//! Owns every fault except the random loss of single messages and snapshots. Must never destroy more copies of a shard
-//! than it can lose.
+//! Covers every fault except the random loss of single messages and snapshots. Faults stay within the budget, so a
+//! shard never loses more replicas than it tolerates.
 
 use clap::ValueEnum;
 use ledger_shard_core::effects::Input;
@@ -21,10 +21,10 @@ use crate::node::Node;
 use crate::workload::Waiter;
 use crate::world::{Event, Phase, Sabotage, World};
 
-/// A clock stays wrong for longer than other faults last, so that its node notices.
+/// Clock skew lasts this many times longer than other faults, so that the node detects it.
 const CLOCK_WRONG_FACTOR: u64 = 4;
 
-/// What can go wrong, and the commands of operators.
+/// The kinds of injected faults and operator commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]
@@ -35,7 +35,7 @@ pub enum Fault {
     OneWay,
     /// Many messages are lost.
     Lossy,
-    /// A process ends and may lose its unsynced batches.
+    /// A process crashes and may lose its unsynced batches.
     Crash,
     /// Like a crash, but the batch being written is torn.
     Torn,
@@ -65,11 +65,11 @@ pub enum Fault {
     Noise,
     /// An unknown peer sends a message.
     Stranger,
-    /// A member sends false messages.
+    /// A member sends forged messages.
     Liar,
     /// An old message arrives late, if possible from a removed member.
     Echo,
-    /// Any number of a shard's replicas come and go in one change.
+    /// Several replicas of a shard are added and removed in one change.
     Resize,
 }
 
@@ -80,7 +80,7 @@ impl Fault {
     }
 }
 
-/// How a fault ends.
+/// The action that heals a fault.
 pub(crate) enum Repair {
     Join(Vec<(usize, usize)>),
     Lossless(u64),
@@ -181,7 +181,7 @@ impl World {
                 true
             }
             _ => {
-                // Any node may be chosen: one that is ineligible for leadership has to refuse.
+                // Any node may be chosen: one that is ineligible for leadership must ignore the request.
                 let is_there = self.nodes[place].seen(shard).is_some();
                 if is_there {
                     self.give(place, Input::Campaign { shard });
@@ -257,8 +257,8 @@ impl World {
         }
     }
 
-    /// Ends the process at a place for a time. False if it does not run, or if a shard would not survive it. The batch
-    /// that is being written may be torn.
+    /// Crashes the process at `place` and schedules its restart. Returns false if it is not running, or if a shard
+    /// would not survive. The batch being written may be torn.
     pub(crate) fn crash_for(
         &mut self,
         place: usize,
@@ -284,7 +284,7 @@ impl World {
         true
     }
 
-    /// Ends the process at a place; the first `kept` unsynced batches survive.
+    /// Crashes the process at `place`; the first `kept` unsynced batches survive.
     fn crash(&mut self, place: usize, kept: u64) {
         let node = &mut self.nodes[place];
         node.process = None;
@@ -312,7 +312,7 @@ impl World {
     }
 
     fn flip(&mut self, place: usize, pick: u64, for_us: u64) -> bool {
-        // Most rows are state, and logs have more to lose.
+        // Bias towards logs: most rows are state, but log corruption is riskier.
         let families = if pick.is_multiple_of(3) { &[Family::Raft][..] } else { &Family::ALL };
         let Some((family, key)) = self.nodes[place].disk.any_row(families, pick / 3) else {
             return false;
@@ -321,21 +321,20 @@ impl World {
             return false;
         }
         let (shard, part) = self.part_at(place, family, &key);
-        self.report(|| format!("node {place} shard {shard} has a damaged row of its {part:?}"));
+        self.report(|| format!("node {place} shard {shard} has a corrupt {part:?} row"));
         self.counts.second_faults += u64::from(self.is_second_fault(place, Some(shard)));
         self.nodes[place].disk.damage(family, key);
         self.later(4 * for_us, Repair::Scrub(place));
         true
     }
 
-    /// A node does not start because of a damaged row, or has a replica that cannot be repaired: its disk is not used
-    /// again.
+    /// Discards the disk of a node that cannot start because of a corrupt row, or has an unrepairable replica.
     pub(crate) fn lose(&mut self, place: usize) {
-        assert!(self.nodes[place].disk.is_damaged(), "only a damaged disk is refused");
-        // If one replica lost its log and its state, the budget was asked before the second of them was damaged.
+        assert!(self.nodes[place].disk.is_damaged(), "only a corrupt disk is discarded");
+        // If one replica lost both its log and its state, the budget was checked before the second corruption.
         if !self.is_doomed(place) && !self.may_lose(place) {
             let parts = self.damaged_parts(place);
-            self.fail("damage costs a replica", format!("node {place} is lost for {parts:?}"));
+            self.fail("corruption stays within budget", format!("node {place} is lost for {parts:?}"));
         }
         self.counts.disks_refused += 1;
         self.crash(place, 0);
@@ -368,9 +367,9 @@ impl World {
         self.boot(place);
     }
 
-    /// Repairs everything at once.
+    /// Heals all faults at once.
     pub(crate) fn heal(&mut self) {
-        self.report(|| "everything is repaired".to_owned());
+        self.report(|| "all faults healed".to_owned());
         self.mend_epoch += 1;
         self.phase = Phase::Recovering(self.now);
         self.network.heal();
@@ -396,7 +395,7 @@ impl World {
 fn forget_votes(disk: &mut Disk) {
     for shard in boot::shards(disk) {
         let Ok(Some(value)) = disk.get(Family::Raft, &raft_hard_state_key(shard)) else { continue };
-        let mut hard_state = decode_hard_state(&value).expect("rows are in their format");
+        let mut hard_state = decode_hard_state(&value).expect("rows are well-formed");
         let (from, to) = raft_entry_range(shard, 0, u64::MAX);
         let last = disk.range(Family::Raft, &from, &to).next_back();
         let last = last.and_then(|(key, value)| {

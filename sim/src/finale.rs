@@ -1,6 +1,5 @@
-//! The end of a run: after all faults are repaired, every shard must work and all its replicas must be equal.
-//!
-//! Owns the time limit for this. Must never repair anything itself.
+//! Final liveness and convergence checks: after all faults are healed, every shard must recover on its own within a
+//! timeout, and its replicas must be identical.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +17,10 @@ use crate::recompute;
 use crate::snapshots::owned_vaults;
 use crate::world::{Phase, World};
 
-/// Longest time from the repair of all faults to a healthy cluster.
+/// Timeout for the cluster to become healthy after all faults are healed.
 const RECOVERY_US_MAX: Micros = 240_000_000;
-/// Families whose rows are equal on all replicas. Of history, only the part that every replica still has. Tree pages
-/// are not included: each replica flushes them at its own time.
+/// Column families that are identical on all replicas. For history, only the part that every replica retains. Tree
+/// pages are excluded, because each replica flushes them independently.
 const SAME_FAMILIES: [Family; 4] =
     [Family::Latest, Family::History, Family::Blocks, Family::Sessions];
 
@@ -37,7 +36,7 @@ impl World {
         }
     }
 
-    /// Checks whether the cluster is healthy; being late violates an invariant.
+    /// Checks whether the cluster is healthy; exceeding the timeout violates an invariant.
     pub(crate) fn check_recovery(&mut self, since: Micros) {
         match self.unfinished() {
             None => {
@@ -46,15 +45,15 @@ impl World {
                 self.counts.recovery_us += self.now - since;
                 self.phase = Phase::Done;
             }
-            Some(what) if self.now > since + RECOVERY_US_MAX => self.fail("works again", what),
+            Some(what) if self.now > since + RECOVERY_US_MAX => self.fail("cluster recovers", what),
             Some(_) => {}
         }
     }
 
-    /// The first thing that is not healthy yet.
+    /// Describes the first reason why the cluster is not healthy yet.
     fn unfinished(&self) -> Option<String> {
         if !self.clients.are_idle() {
-            return Some(format!("clients wait: {}", self.clients.describe_busy()));
+            return Some(format!("clients are still waiting: {}", self.clients.describe_busy()));
         }
         if let Some(moving) = self.unfinished_move() {
             return Some(moving);
@@ -76,21 +75,21 @@ impl World {
             let Some(leader) = self.leader_place(shard) else {
                 return Some(format!("shard {shard} has no leader"));
             };
-            // Where the clocks of all members are wrong, nobody could lead better.
+            // If all members have skewed clocks, there is no better leader.
             let has_better = plan.members.keys().any(|place| !self.has_wrong_clock(*place));
             if self.has_wrong_clock(leader) && has_better {
-                return Some(format!("shard {shard} is led by {leader}, whose clock is wrong"));
+                return Some(format!("shard {shard} is led by node {leader}, whose clock is skewed"));
             }
             let places = plan.members.keys().chain(plan.learner.as_ref().map(|(place, _)| place));
             for &place in places {
                 let Some(status) = self.nodes[place].status(shard) else {
-                    return Some(format!("shard {shard} does not run at {place}"));
+                    return Some(format!("shard {shard} is not running on node {place}"));
                 };
                 let is_level = status.applied == last && status.last_index == last;
                 let is_leader = (status.role == Role::Leader) == (place == leader);
                 if !is_level || !is_leader || status.snapshot != SnapshotPhase::None {
                     let leader = self.nodes[leader].status(shard);
-                    let text = format!("shard {shard} at {place}, {last} is last: {status:?}");
+                    let text = format!("shard {shard} on node {place}, last committed index {last}: {status:?}");
                     return Some(format!("{text}; its leader: {leader:?}"));
                 }
             }
@@ -111,8 +110,8 @@ impl World {
                 match self.contents(place, shard, &floors) {
                     Err(detail) => return self.fail("contents", format!("node {place}: {detail}")),
                     Ok(print) if *first.get_or_insert(print) != print => {
-                        let detail = format!("shard {shard} at {place} has other rows");
-                        return self.fail("same rows", detail);
+                        let detail = format!("shard {shard} on node {place} differs from its other replicas");
+                        return self.fail("identical replicas", detail);
                     }
                     Ok(print) => self.print.number(print.value() as u64),
                 }
@@ -188,13 +187,13 @@ impl World {
             return Err(format!("vault {vault} ends with {tip:?}, not {expected:?}"));
         }
         if self.checker.is_ended(vault) && !row.status.is_deleted() {
-            return Err(format!("vault {vault} is {:?}, and was to be deleted", row.status));
+            return Err(format!("vault {vault} is {:?}, but should be deleted", row.status));
         }
         match row.status {
             VaultStatus::Purged if self.checker.may_be_purged(vault) => return Ok(()),
-            VaultStatus::Purged => return Err(format!("vault {vault} is purged, for nobody")),
+            VaultStatus::Purged => return Err(format!("vault {vault} was purged without a request")),
             _ if self.checker.is_purged(vault) => {
-                return Err(format!("vault {vault} was to be purged and is not"));
+                return Err(format!("vault {vault} should be purged, but is not"));
             }
             _ => {}
         }

@@ -1,6 +1,6 @@
-//! A running digest of all events: two runs of a seed must end with the same one.
+//! A running digest of all events, to check determinism: two runs of a seed must produce the same value.
 //!
-//! Owns its arithmetic. Not a cryptographic hash: nobody tries to make two runs collide.
+//! The hash is not cryptographic, since the input is not adversarial.
 
 const LOW: u64 = 0x9e37_79b9_7f4a_7c15;
 const HIGH: u64 = 0xc2b2_ae3d_27d4_eb4f;
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_and_their_order_count() {
+    fn fingerprint_depends_on_every_byte_and_position() {
         let mut seen = std::collections::BTreeSet::new();
         for len in 0..20 {
             for place in 0..len {

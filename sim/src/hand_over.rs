@@ -1,8 +1,8 @@
-//! Vaults that move between shards, while everything else goes wrong.
+//! Vault moves between shards under faults.
 //!
-//! Owns what operators ask for, what clients know of a vault's owner, and what must hold for owners. Who gets a vault is
-//! decided in the log of `_system` by the commands of production; [`driver`] takes the steps between them. Forgets no
-//! command: each may enter a log again at any later time. Must never give out an epoch itself.
+//! Simulates operators' move requests and clients' stale routing, and checks the ownership invariants. Owners and
+//! epochs are assigned only by production commands in the `_system` log; [`driver`] performs the steps between them.
+//! Every command is remembered and may be proposed again at any later time.
 
 mod directory;
 mod driver;
@@ -34,13 +34,13 @@ use crate::world::{Phase, World};
 const SIBLINGS: [ShardId; 2] = [ShardId(1), ShardId(2)];
 /// A third one, on any nodes.
 const FAR: ShardId = ShardId(3);
-/// Share of the looks, per million, at which an operator asks for a move.
+/// Probability per poll, per million, that an operator requests a move.
 const ASKED_SHARE: u64 = 300_000;
 /// Share of the moves, per million, that go to other nodes.
 const FAR_SHARE: u64 = 200_000;
-/// Share of the looks, per million, at which an earlier command is proposed once more.
+/// Probability per poll, per million, that an earlier command is proposed again.
 const REPEATED_SHARE: u64 = 200_000;
-/// The longest expected pause that relocations name. Nobody measures it here.
+/// The maximum write pause passed to relocations. The simulator does not measure it.
 const PAUSE_MAX_MS: u32 = 100;
 /// Deadline of a command on a node, in milliseconds.
 const DEADLINE_MS: u64 = 5_000;
@@ -52,19 +52,19 @@ pub(crate) type Owner = (ShardId, OwnerEpoch);
 pub(crate) struct HandOvers {
     is_on: bool,
     chance: Chance,
-    /// The newest that any replica of `_system` has said.
+    /// The newest metadata seen on any replica of `_system`.
     directory: Directory,
     /// Every owner that `_system` has given a vault, the current one last.
     owners: BTreeMap<VaultRef, Vec<Owner>>,
     /// Every command that was ever proposed for a move, with its shard.
     commands: BTreeSet<(ShardId, Vec<u8>)>,
-    /// The hand-overs whose vaults may be released, by number.
+    /// IDs of the ownership transfers whose vaults may be released.
     releasing: BTreeSet<u64>,
-    /// What the drivers remember, by the place of each and the number of the hand-over.
+    /// Driver state, by the driver's slot and the transfer's ID.
     tasks: BTreeMap<(usize, u64), Task>,
-    /// The shard that has owned a vault in an epoch, as the replicas' rows say.
+    /// The owner of each vault in each epoch, according to the replicas' rows.
     seen: BTreeMap<(VaultRef, OwnerEpoch), ShardId>,
-    /// For each vault, the newest line of each shard's owned table on any replica.
+    /// For each vault, the newest entry of each shard's owned table on any replica.
     lines: BTreeMap<VaultRef, BTreeMap<ShardId, OwnedRow>>,
 }
 
@@ -103,7 +103,7 @@ impl HandOvers {
         last.unwrap_or((ShardId(vault.namespace.0), EPOCH))
     }
 
-    /// The owner that a client believes in: sometimes an earlier one.
+    /// The owner in a client's routing table, which is sometimes stale.
     pub(crate) fn believed_owner(&mut self, vault: VaultRef) -> Owner {
         match self.owners.get(&vault) {
             Some(owners) if self.chance.hits(100_000) => owners[self.chance.place(owners.len())],
@@ -116,7 +116,7 @@ impl HandOvers {
         self.directory.hand_overs.iter().any(|one| one.involves(shard))
     }
 
-    /// Records the owner that `_system` names. True if it is another one than before.
+    /// Records the owner that `_system` names. Returns true if it changed.
     fn take_owner(&mut self, vault: VaultRef, owner: Owner) -> bool {
         let owners = self.owners.entry(vault).or_default();
         let is_new = owners.last() != Some(&owner);
@@ -126,7 +126,7 @@ impl HandOvers {
         is_new
     }
 
-    /// Checks the rows that a replica writes: who owns a vault.
+    /// Checks the ownership invariants on the rows that a replica writes.
     pub(crate) fn written(&mut self, rows: &[RowWrite]) -> CheckResult {
         if !self.is_on {
             return Ok(());
@@ -134,9 +134,9 @@ impl HandOvers {
         let (from, _) = owned_rows_range(ShardId(0));
         let owned = |row: &&RowWrite| row.family == Family::Vaults && row.key[0] == from[0];
         for row in rows.iter().filter(owned) {
-            let shard = row.key[1..9].try_into().expect("a line names its shard");
+            let shard = row.key[1..9].try_into().expect("an owned table key contains a shard");
             let shard = ShardId(u64::from_be_bytes(shard));
-            let vault = VaultRef::from_prefix(&row.key[9..]).expect("a line names a vault");
+            let vault = VaultRef::from_prefix(&row.key[9..]).expect("an owned table key contains a vault");
             if let Some(Ok(line)) = row.value.as_deref().map(OwnedRow::decode) {
                 self.check_line(vault, shard, line)?;
             }
@@ -144,25 +144,25 @@ impl HandOvers {
         Ok(())
     }
 
-    /// Each epoch of a vault has one owner, which `_system` has chosen, and at any time at most one shard accepts writes:
-    /// before another one does, its log says that it does not.
+    /// Each epoch of a vault has one owner, chosen by `_system`, and at most one shard accepts writes at a time: the
+    /// old owner logs its release before the new one starts.
     fn check_line(&mut self, vault: VaultRef, shard: ShardId, line: OwnedRow) -> CheckResult {
         let epoch = line.owner_epoch;
         if line.state == OwnedState::Active {
             let owner = *self.seen.entry((vault, epoch)).or_insert(shard);
             if owner != shard {
                 let detail = format!("vault {vault}, epoch {epoch}: {owner} and {shard}");
-                return Err(("one owner an epoch", detail));
+                return Err(("one owner per epoch", detail));
             }
             let owners = self.owners.get(&vault);
             let is_given = owners.is_some_and(|owners| owners.contains(&(shard, epoch)));
             if epoch != EPOCH && !is_given {
                 let detail = format!("vault {vault}, epoch {epoch}: {shard} was never chosen");
-                return Err(("owners are chosen", detail));
+                return Err(("owners are assigned", detail));
             }
         }
         let lines = self.lines.entry(vault).or_default();
-        // A replica that is behind repeats what others wrote before.
+        // A lagging replica repeats what others wrote before.
         if lines.get(&shard).is_some_and(|known| known.owner_epoch >= epoch) {
             return Ok(());
         }
@@ -194,8 +194,8 @@ fn encoded_system(command: &SystemCommand) -> Vec<u8> {
 }
 
 impl World {
-    /// True if a vault is on its way and one of its two shards has another copy that is not intact. Each of them counts
-    /// its own copies only, but the vault's rows are in one after the other.
+    /// True if a vault is moving and one of its two shards has another replica that is not intact. Each shard's budget
+    /// counts only its own replicas, but the vault's rows pass through both.
     pub(crate) fn is_second_fault_of_moving(&self, place: usize) -> bool {
         let HandOvers { directory, releasing, .. } = &self.hand_overs;
         let records = directory.hand_overs.iter().filter(|one| releasing.contains(&one.id));
@@ -203,9 +203,9 @@ impl World {
         shards.any(|shard| self.is_second_fault(place, Some(shard)))
     }
 
-    /// True if these entries can let a shard adopt a vault that its node no longer has as it was released. Either another
-    /// shard's damaged state was replaced here by an older one, or the shard's own: it had adopted the vault already, lost
-    /// it with that state, and is to adopt it again.
+    /// True if these entries can make a shard adopt a vault that its node no longer has in the released state. Either
+    /// another shard's corrupt state was replaced by an older one on this node, or the shard's own was, and it must
+    /// adopt the vault again.
     pub(crate) fn may_lack_vault(&self, place: usize, committed: &CommittedEntries) -> bool {
         let CommittedEntries { shard, entries, .. } = committed;
         let replaced = &self.nodes[place].replaced;
@@ -219,10 +219,10 @@ impl World {
     pub(crate) fn unfinished_move(&self) -> Option<String> {
         let Directory { hand_overs, relocations, .. } = &self.hand_overs.directory;
         if let Some(record) = hand_overs.first() {
-            return Some(format!("vaults move: {record:?}"));
+            return Some(format!("vault move in progress: {record:?}"));
         }
         if let Some(record) = relocations.first() {
-            return Some(format!("vaults move to other nodes: {record:?}"));
+            return Some(format!("vault relocation in progress: {record:?}"));
         }
         let transit = self.plans.get(self.swarm.shards.len())?;
         Some(format!("shard {} is not removed", transit.shard))
@@ -255,7 +255,7 @@ impl World {
         }
     }
 
-    /// Takes over what a replica of `_system` says, if that is news.
+    /// Adopts the metadata from a replica of `_system`, if it is newer.
     fn learn(&mut self, directory: &Directory) {
         let before = &self.hand_overs.directory;
         if directory.height <= before.height {
@@ -272,7 +272,7 @@ impl World {
         }
     }
 
-    /// A stale driver, or a message that was late.
+    /// Replays an earlier command, simulating a stale driver or a delayed message.
     fn repeat_command(&mut self) {
         let hand_overs = &mut self.hand_overs;
         if hand_overs.commands.is_empty() || !hand_overs.chance.hits(REPEATED_SHARE) {
@@ -302,7 +302,7 @@ impl World {
             Some(&other) if SIBLINGS.contains(&source) && !is_far => (other, false),
             _ if SIBLINGS.contains(&source) => (FAR, true),
             _ if source == FAR => (sibling, true),
-            // It is on its way.
+            // The vault is in a transit shard.
             _ => return,
         };
         let command = match is_far {
@@ -315,12 +315,13 @@ impl World {
             false if !self.are_ready(source, target) => return,
             false => SystemCommand::BeginHandOver(BeginHandOver { source, target, vaults }),
         };
-        self.report(|| format!("an operator asks for {command:?}"));
+        self.report(|| format!("operator requests {command:?}"));
         self.propose_move(ShardId::SYSTEM, encoded_system(&command));
     }
 
-    /// A shard without requests would sleep without a leader, or with one whose clock is wrong, and a damaged row would stay
-    /// that only its next entry replaces. So it gets a command that changes nothing: no vault has an owner in epoch 0.
+    /// Proposes a no-op to idle shards that need an entry. Without requests, a shard would stay leaderless or led by a
+    /// node with a skewed clock, and keep a corrupt row that only its next entry replaces. The command has no effect
+    /// because no vault has an owner in epoch 0.
     fn wake_idle_shards(&mut self) {
         let (vault, body) = (self.clients.vaults[0].1, ReleaseVault.encode());
         let nothing = encoded(vault, OwnerEpoch(0), CommandKind::ReleaseVault, &body);
@@ -338,7 +339,7 @@ impl World {
         }
     }
 
-    /// Proposes a command to the shard's leader, if there is one. Nobody waits for the answer.
+    /// Proposes a command to the shard's leader, if there is one, and ignores the result.
     fn propose_move(&mut self, shard: ShardId, command: Vec<u8>) {
         for place in 0..self.nodes.len() {
             self.open(place, shard, true);
@@ -356,7 +357,7 @@ impl World {
         self.give(place, Input::Propose { shard, token, command, deadline_ms });
     }
 
-    /// True if the replicas of two shards are on the same nodes, and none is coming or leaving.
+    /// True if the replicas of two shards are on the same nodes, and none is joining or leaving.
     fn are_beside(&self, one: ShardId, other: ShardId) -> bool {
         let is_still = |plan: &&ShardPlan| plan.change.is_none() && plan.learner.is_none();
         let one = self.plan_of(one).filter(is_still);
@@ -364,13 +365,13 @@ impl World {
         one.zip(other).is_some_and(|(one, other)| one.members.keys().eq(other.members.keys()))
     }
 
-    /// True if every node of two shards could confirm a release now, as a rehearsal shows in production.
+    /// True if every node of two shards could confirm a release now. Production checks this with a dry run.
     fn can_confirm(&self, one: ShardId, other: ShardId) -> bool {
         let has_all = |shard| self.plan_of(shard).is_some_and(|plan| self.has_all_copies(plan));
         self.are_beside(one, other) && has_all(one) && has_all(other)
     }
 
-    /// True if a hand-over between two shards could begin now.
+    /// True if an ownership transfer between two shards could begin now.
     fn are_ready(&self, one: ShardId, other: ShardId) -> bool {
         let is_busy = |shard| self.hand_overs.involves(shard);
         !is_busy(one) && !is_busy(other) && self.can_confirm(one, other)

@@ -1,6 +1,5 @@
-//! A node's steps: inputs go into the core, and effects are executed in the same order as in production.
-//!
-//! Owns what the driver owns in production. Must never make decisions that belong to the core.
+//! The simulated counterpart of the production driver: feeds inputs to the core, and executes its effects in the same
+//! order. All decisions are left to the core.
 
 use std::mem;
 
@@ -16,7 +15,7 @@ use crate::node::{ApplyJob, LogJob, Process, SeenStatus};
 use crate::world::{Phase, Sabotage, Work, World};
 
 impl World {
-    /// Passes an input to the node at a place, if it runs.
+    /// Passes an input to the node at `place`, if it runs.
     pub(crate) fn give(&mut self, place: usize, input: Input) {
         if let Some((shard, needs_leader)) = needed_shard(&input) {
             self.open(place, shard, needs_leader);
@@ -33,7 +32,7 @@ impl World {
         if process.hibernated.remove(&shard).is_none() {
             return;
         }
-        // A row may have been damaged since the start.
+        // A row may have been corrupted since startup.
         self.open_again(place, shard);
         let Some(process) = &mut self.nodes[place].process else { return };
         if needs_leader {
@@ -97,7 +96,7 @@ impl World {
         let is_blamed = |one: &&RefusedMessage| one.fault != MessageFault::UnknownPeer;
         if let (true, Some(one)) = (self.hostile.is_honest, effects.refused.iter().find(is_blamed))
         {
-            self.fail("honest messages count", format!("node {place}: {one:?}"));
+            self.fail("valid messages are accepted", format!("node {place}: {one:?}"));
         }
         for committed in &effects.committed {
             let seen = self.nodes[place].seen(committed.shard).cloned();
@@ -166,7 +165,7 @@ impl World {
             )
         });
         let Some(process) = &mut self.nodes[place].process else { return };
-        let seen = process.shards.get_mut(&shard).expect("it tells of itself after its start");
+        let seen = process.shards.get_mut(&shard).expect("a replica reports its status only after it has started");
         assert_eq!(seen.replica_id, status.replica_id, "a node has one replica of a shard");
         (seen.role, seen.term) = (role, term);
         self.counts.quiesced += u64::from(status.is_quiesced);
@@ -185,12 +184,12 @@ impl World {
         }
     }
 
-    /// Starts the process at a place from its disk.
+    /// Starts the process at `place` from its disk.
     pub(crate) fn boot(&mut self, place: usize) {
         let drift = self.draw_drift();
         let base_us = self.disks.below(3_600_000_000);
         let node = &mut self.nodes[place];
-        assert!(node.process.is_none() && !node.is_lost, "a node that is down and has a disk");
+        assert!(node.process.is_none() && !node.is_lost, "the node must be down and have a disk");
         node.boot += 1;
         let offset_ms = node.clock.wall_offset_ms();
         node.clock = Clock::start(base_us, self.now, drift);
@@ -216,7 +215,7 @@ impl World {
             core.boot_counter = node.boot;
         }
         let mut process = Process::new(core, self.swarm.apply, node.id, self.now);
-        // During setup nothing has been truncated, and requests are not repeated.
+        // During setup nothing has been truncated, and requests are not retried.
         let sleeps = self.swarm.sleeps && self.phase != Phase::Setup;
         let marked = marked_shards(&node.disk);
         process.damaged = marked.iter().map(|&shard| (shard, true)).collect();

@@ -1,8 +1,8 @@
-//! Forged messages: from unknown peers, a lying member or removed members, and messages with flipped bits.
+//! Byzantine network faults: forged messages from unknown peers, members or removed members, and messages with flipped
+//! bits.
 //!
-//! Owns their content. Must never forge what Raft cannot tolerate: a member that claims to be elected, claims entries
-//! that it lacks, or votes twice is believed despite all checks (see
-//! `docs/decisions/0022-entries-checked-at-the-door.md`).
+//! Only messages that the core can tolerate are forged. Raft trusts a member that falsely claims to be elected, claims
+//! entries that it lacks, or votes twice (see `docs/decisions/0022-entries-checked-at-the-door.md`).
 
 use std::collections::VecDeque;
 
@@ -36,7 +36,7 @@ const REMEMBERED_MAX: usize = 256;
 /// Forges and corrupts messages.
 pub(crate) struct MessageForger {
     chance: Chance,
-    /// Messages with a flipped bit, per million. `is_plain`: their senders are builds that send no message checksums.
+    /// Messages with a flipped bit, per million. If `is_plain`, the senders are versions without message checksums.
     noise: u64,
     is_plain: bool,
     /// Earlier messages: sender, receiver, message.
@@ -120,7 +120,7 @@ impl World {
         self.hear_lie(place, (NodeId(number), from), &status, lie)
     }
 
-    /// A member lies: in another's name, or in its own about something it may not decide.
+    /// A member sends a forged message: in another member's name, or about something that it may not decide.
     pub(crate) fn member_lies(&mut self, trouble: DrawnFault, place: usize) -> bool {
         let Some(status) = self.replica_status(trouble, place) else { return false };
         let others: Vec<_> =
@@ -173,7 +173,7 @@ impl World {
         };
         let (from, to, message) = heard[at].clone();
         self.hostile.is_honest = false;
-        // It passes for a sign of life, and so delays the detection of silence.
+        // The replayed message counts as a sign of life, and so delays failure detection.
         self.stale_replicas.clear();
         self.after(1, Event::Deliver { from, to, message: Box::new(message) });
         true
@@ -203,7 +203,7 @@ impl World {
     }
 }
 
-/// Any lie by a sender that is not believed.
+/// A random forged message from a sender that must be rejected.
 fn any_lie(pick: u64, status: &ReplicaStatus) -> WireMessage {
     let (term, index) = (status.term + 1, status.last_index);
     let vote =

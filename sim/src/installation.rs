@@ -1,8 +1,8 @@
-//! What an installation of a snapshot replaces, and what follows when it fails.
+//! Snapshot installation: planning what to replace, and handling failures.
 //!
-//! Owns the same rules as production: rows that cannot be read are replaced like all others, and after a failure the
-//! replica is stopped until another snapshot is installed. What is replaced is decided once, and on a node only one
-//! shard's rows are replaced or deleted at a time. Must never leave a marker that nobody knows of.
+//! Follows the same rules as production. Unreadable rows are replaced like all others, and after a failure the replica
+//! is stopped until another snapshot is installed. The plan is computed once, and a node replaces or deletes the rows
+//! of only one shard at a time. Every remaining marker is tracked.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -20,15 +20,15 @@ use crate::disk::Disk;
 use crate::snapshots::{MARKER_PREFIX, SnapshotCopy, owned_lines};
 use crate::world::World;
 
-/// Of the snapshots that fail, one in so many fails while it is installed.
+/// One in this many snapshot failures happens during installation.
 const FAILS_ONE_IN: u64 = 4;
 
 /// What an installation replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// Vaults with an older state here, and the log.
+    /// Vaults whose local state is older, and the log.
     Newer = 1,
-    /// All vaults, because rows here are damaged, and the log.
+    /// All vaults, because local rows are corrupt, and the log.
     Everything = 2,
     /// All vaults, but not the log.
     State = 3,
@@ -59,14 +59,14 @@ impl Installation {
 pub(crate) struct Plan {
     /// The snapshot's vaults that are installed.
     pub(crate) taken: BTreeSet<VaultRef>,
-    /// Vaults that the shard owned here but does not own in the snapshot.
+    /// Vaults that the shard owned locally but does not own in the snapshot.
     pub(crate) dropped: BTreeSet<VaultRef>,
-    /// Other shards here that have a vault whose damaged row stays as it is.
+    /// Other local shards that own a vault whose corrupt row is left untouched.
     pub(crate) left: BTreeSet<ShardId>,
 }
 
 impl Plan {
-    /// Decides by the same rules as production. Errors if rows here are damaged and not all are replaced.
+    /// Plans by the same rules as production. Returns an error if local rows are corrupt and not all are replaced.
     pub(crate) fn new(disk: &Disk, cut: &SnapshotCopy, kind: Kind) -> Result<Plan, ReadFault> {
         let (shard, replaces_all) = (cut.manifest.shard, kind != Kind::Newer);
         let stored = |vault| -> Result<Option<VaultRow>, ReadFault> {
@@ -74,13 +74,13 @@ impl Plan {
                 Err(_) if replaces_all => None,
                 row => row?,
             };
-            Ok(row.map(|row| VaultRow::decode(&row).expect("rows are in their format")))
+            Ok(row.map(|row| VaultRow::decode(&row).expect("rows are well-formed")))
         };
         let (mut plan, mut present) = (Plan::default(), BTreeSet::new());
         for (key, value) in cut.family(Family::Vaults) {
             let Some(vault) = split_vault_row_key(key) else { continue };
             present.insert(vault);
-            let row = VaultRow::decode(value).expect("rows are in their format");
+            let row = VaultRow::decode(value).expect("rows are well-formed");
             if stored(vault)?.is_some_and(|stored| is_kept(&stored, &row, kind)) {
                 continue;
             }
@@ -108,7 +108,7 @@ impl Plan {
     }
 }
 
-/// As `is_kept` of the installation in production.
+/// Mirrors `is_kept` in the production installation.
 fn is_kept(stored: &VaultRow, row: &VaultRow, kind: Kind) -> bool {
     let is_same_owner = stored.owner == row.owner;
     let is_new = kind == Kind::Newer && stored.applied_index >= row.applied_index;
@@ -119,7 +119,7 @@ fn is_kept(stored: &VaultRow, row: &VaultRow, kind: Kind) -> bool {
     }
 }
 
-/// The other shard that has a vault here since a later epoch than `epoch`, if the vault's own row is damaged.
+/// The other local shard that has owned a vault since an epoch later than `epoch`, if the vault's own row is corrupt.
 fn later_owner_of_damaged(
     disk: &Disk,
     (shard, vault): (ShardId, VaultRef),
@@ -128,7 +128,7 @@ fn later_owner_of_damaged(
     disk.get(Family::Vaults, &vault_row_key(vault)).err()?;
     let owned_by = |other: ShardId| {
         let line = disk.get(Family::Vaults, &owned_row_key(other, vault)).ok()??;
-        let line = OwnedRow::decode(&line).expect("rows are in their format");
+        let line = OwnedRow::decode(&line).expect("rows are well-formed");
         let is_later = line.state == OwnedState::Active && line.owner_epoch > epoch;
         is_later.then_some((line.owner_epoch, other))
     };
@@ -136,7 +136,7 @@ fn later_owner_of_damaged(
     others.filter_map(owned_by).max().map(|(_, other)| other)
 }
 
-/// What the next start needs to resume an installation.
+/// The state that the next startup needs to resume an installation.
 #[derive(Clone, Copy)]
 pub(crate) struct Marker {
     pub(crate) kind: Kind,
@@ -184,7 +184,7 @@ impl World {
         *process.changing.get_or_insert(shard) == shard
     }
 
-    /// True if an installation fails now, because a file of the snapshot cannot be read any more.
+    /// Randomly decides whether an installation fails now, as if a snapshot file had become unreadable.
     pub(crate) fn install_fails(&mut self) -> bool {
         let share = if self.network.is_healed { 0 } else { self.swarm.snapshot_fails };
         self.disks.hits(share / FAILS_ONE_IN)
@@ -200,7 +200,7 @@ impl World {
         node.broken_installs.insert(shard);
         process.damaged.insert(shard, true);
         self.counts.installs_failed += 1;
-        self.report(|| format!("node {place} shard {shard} is not installed"));
+        self.report(|| format!("node {place} shard {shard} failed to install a snapshot"));
         self.give(
             place,
             match wanted.keeps_log {
@@ -210,7 +210,7 @@ impl World {
         );
     }
 
-    /// A snapshot is installed, durably.
+    /// Records that a snapshot is durably installed.
     pub(crate) fn installed(&mut self, place: usize, installation: &Installation) {
         let InstallSnapshot { manifest, ready, replica_id, hard_state, keeps_log } =
             &installation.wanted;
@@ -220,7 +220,7 @@ impl World {
         let process = node.process.as_mut().expect("it installs");
         self.counts.replicas_repaired += u64::from(process.damaged.remove(&shard).is_some());
         if *keeps_log {
-            // What it had applied before is gone, and is applied again.
+            // Its previously applied state is gone, and the entries are reapplied.
             process.applied.retain(|(_, applied_by, _)| applied_by != replica_id);
             self.checker.state_replaced(*replica_id, index);
             return self.give(place, Input::Repaired { shard, is_done: true });

@@ -1,7 +1,7 @@
-//! What must hold after every event, and the state needed to check it.
+//! Safety invariants that are checked after every event, and the state needed to check them.
 //!
-//! Owns the checks of replicas; those of chains and answers are in [`chain`]. Must never change anything but its own
-//! state.
+//! This module checks replicas; [`chain`] checks block chains and client responses. The checker only observes the
+//! cluster.
 
 pub(crate) mod chain;
 mod members;
@@ -56,22 +56,24 @@ impl DurableState {
     }
 }
 
-/// An acknowledgement in the replica's durable term must be of durable entries. One of an earlier term is a late
-/// message: the replica had the entries in that term and has durably left it since. One sync may do both, so the
-/// entries may never have been durable. Whether the leader of that term may count it shows when it commits: by then no
-/// quorum can have left the term, and a commit that is not durable on a quorum is refused (`committed before durable`).
+/// An acknowledgement in the replica's durable term must cover only durable entries.
+///
+/// One from an earlier term is a delayed message: the replica had the entries in that term and has since durably left
+/// it. A single sync may do both, so the entries may never have been durable. Whether that term's leader may count the
+/// acknowledgement is checked when it commits: no quorum can have left the term by then, and a commit that is not
+/// durable on a quorum violates `committed before durable`.
 fn acknowledged(from: ReplicaId, durable: &DurableState, term: u64, index: u64) -> CheckResult {
     let (durable_term, last) = (durable.hard_state.term, durable.last());
     if term < durable_term || (term == durable_term && index <= last) {
         return Ok(());
     }
     let detail = format!(
-        "replica {from} acknowledges {index} in term {term}, and has {last} in {durable_term}"
+        "replica {from} acknowledges index {index} in term {term}, but has {last} in term {durable_term}"
     );
     Err(("acknowledged before durable", detail))
 }
 
-/// Everything that the checks remember.
+/// The state of the invariant checker.
 #[derive(Default)]
 pub(crate) struct Checker {
     is_blind: bool,
@@ -100,7 +102,7 @@ impl Checker {
             return Ok(());
         }
         if self.buried.contains(&message.from) {
-            return Err(("buried", format!("replica {} speaks after its end", message.from)));
+            return Err(("removed replicas stay stopped", format!("replica {} sent a message after its removal", message.from)));
         }
         let payload = &message.payload;
         let (is_vote, is_ack) =
@@ -130,7 +132,7 @@ impl Checker {
         match *vote == candidate {
             true => Ok(()),
             false => Err((
-                "one vote a term",
+                "one vote per term",
                 format!("replica {from} votes for {vote} and for {candidate} in term {term}"),
             )),
         }
@@ -157,13 +159,13 @@ impl Checker {
                 }
                 None if place == log.len() => log.push(print),
                 None => {
-                    let detail = format!("shard {shard} commits {} before others", entry.index);
+                    let detail = format!("shard {shard} commits entry {} after a gap", entry.index);
                     return Err(("committed prefix", detail));
                 }
             }
         }
         let Some(seen) = seen.filter(|seen| seen.role == Role::Leader) else { return Ok(()) };
-        let last = committed.entries.last().expect("committed entries are never none");
+        let last = committed.entries.last().expect("committed entries are never empty");
         let confs = [&seen.conf, &seen.conf_before];
         let is_durable = |conf| self.has_quorum(conf, |id| self.holds(id, last.index, last.term));
         if self.is_blind || confs.into_iter().any(is_durable) {
@@ -193,7 +195,7 @@ impl Checker {
         if status.applied > status.commit || status.commit > status.last_index {
             let (applied, commit, last) = (status.applied, status.commit, status.last_index);
             let detail = format!("replica {me}: applied {applied}, commit {commit}, last {last}");
-            return Err(("applied, commit, last", detail));
+            return Err(("index order", detail));
         }
         if status.role != Role::Leader {
             return Ok(());
@@ -204,7 +206,7 @@ impl Checker {
         }
         if let Some(known) = known {
             let detail = format!("shard {shard}, term {term}: {known} and {me}");
-            return Err(("one leader a term", detail));
+            return Err(("one leader per term", detail));
         }
         let voted = |id| id == me.0 || self.votes.get(&(shard, term, id)) == Some(&me.0);
         if self.is_blind || self.has_quorum(&status.conf_state, voted) {
@@ -224,12 +226,12 @@ impl Checker {
         let is_long = kept > most && !status.is_log_held && !status.is_damaged;
         replica.long_checks = if is_long { replica.long_checks + 1 } else { 0 };
         if replica.long_checks > LONG_CHECKS_MAX {
-            let detail = format!("replica {me} keeps {kept} applied entries, at most {most}");
+            let detail = format!("replica {me} keeps {kept} applied entries, limit {most}");
             return Err(("bounded log", detail));
         }
         if status.applied < replica.applied_seen {
             let (before, now) = (replica.applied_seen, status.applied);
-            return Err(("applied goes on", format!("replica {me}: {before}, then {now}")));
+            return Err(("monotonic applied index", format!("replica {me}: {before}, then {now}")));
         }
         replica.applied_seen = status.applied;
         Ok(())
@@ -239,7 +241,7 @@ impl Checker {
     pub(crate) fn booted(&mut self, record: &ReplicaBoot) -> CheckResult {
         let me = record.replica_id;
         if self.buried.contains(&me) {
-            return Err(("buried", format!("replica {me} starts after its end")));
+            return Err(("removed replicas stay stopped", format!("replica {me} started after its removal")));
         }
         let before = self.replicas.insert(me, DurableState::default()).unwrap_or_default();
         let durable = self.replicas.get_mut(&me).expect("just put there");
@@ -252,7 +254,7 @@ impl Checker {
         durable.applied = record.applied;
         if record.applied < before.applied && !is_without_state(record) {
             let (was, now) = (before.applied, record.applied);
-            return Err(("applied goes on", format!("replica {me} had {was}, starts with {now}")));
+            return Err(("monotonic applied index", format!("replica {me} had {was}, starts with {now}")));
         }
         let (was, now) = (before.hard_state, record.hard_state);
         let is_other_vote = was.vote != 0 && was.vote != now.vote;

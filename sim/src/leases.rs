@@ -94,7 +94,7 @@ impl World {
     /// False for a read that began under a lease which no longer confirms it.
     pub(crate) fn confirm_read(&mut self, place: usize, token: Token) -> bool {
         let now_ms = self.lease_clock_ms(place);
-        // An earlier read of the same step may have found damage that ended the process.
+        // An earlier read of the same step may have found corruption that stopped the process.
         let Some(Process { leases, .. }) = &mut self.nodes[place].process else { return false };
         let Some((shard, read)) = leases.waiting.remove(&token) else { return true };
         let is_confirmed = leases.published[&shard].confirms(read, now_ms);

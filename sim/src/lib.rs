@@ -1,8 +1,10 @@
-//! A deterministic simulator of a whole cluster, built on the production core and state machine.
+//! Deterministic simulation testing of a whole cluster, in the style of FoundationDB and TigerBeetle.
 //!
-//! Owns simulated disks, networks, clocks, clients and faults, and the invariants that are checked after every event.
-//! Everything follows from one number. Must never start a thread, read a clock or touch a real disk: only the program
-//! around it reads and writes action files.
+//! The production core and state machine run on simulated disks, networks, clocks and clients. Faults are injected, and
+//! invariants are checked after every event. A run is fully determined by its seed: the library starts no threads and
+//! uses no real clock or disk. Only the binary reads and writes action files.
+//!
+//! A *place* is a node slot, numbered from 0. When a node loses its disk, a new node takes over the slot.
 
 mod actions;
 mod boot;

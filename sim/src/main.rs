@@ -1,11 +1,10 @@
 //! `ledger-sim`: runs seeds, or one list of actions, and reports the results.
 //!
-//! Owns the command line, the files and the real clock. Exits with 0 if every invariant held, 1 if one was violated,
-//! and 2 if the request cannot be executed.
+//! Exits with 0 if every invariant held, 1 if one was violated, and 2 on a usage or I/O error.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a command line program answers on its standard streams"
+    reason = "a CLI writes to its standard streams"
 )]
 
 use std::path::{Path, PathBuf};
@@ -14,29 +13,29 @@ use std::process::ExitCode;
 use clap::Parser;
 use ledger_sim::{Action, Counts, Options, Outcome, Sabotage, replay, run, shrink};
 
-/// Simulates clusters from seeds and checks what must hold after every event.
+/// Simulate clusters from seeds and check invariants after every event.
 #[derive(Parser)]
 #[command(name = "ledger-sim", version)]
 struct Arguments {
-    /// Seeds to run, one after the other [default: 100, or 1 with --seed]
+    /// Number of consecutive seeds to run [default: 100, or 1 with --seed]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
-    /// Run this seed only, or the first of those asked for with --seeds.
+    /// Seed to run, or the first seed with --seeds.
     #[arg(long)]
     seed: Option<u64>,
-    /// Events of each seed before all faults are repaired.
+    /// Number of events per seed before all faults are healed.
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     events: u64,
-    /// Run the actions of this file instead.
+    /// Replay the actions in this file instead of generating them.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "seed", "events", "sabotage", "blind", "hand_over"])]
     replay: Option<PathBuf>,
-    /// Break a part on purpose.
+    /// Inject a deliberate bug.
     #[arg(long, value_name = "NAME")]
     sabotage: Option<Sabotage>,
-    /// Check only the answers to clients and what replicas apply.
+    /// Check only client responses and applied state.
     #[arg(long)]
     blind: bool,
-    /// Move vaults between shards all the time, also to shards on other nodes.
+    /// Continuously move vaults between shards, including shards on other nodes.
     #[arg(long)]
     hand_over: bool,
     /// Write the actions of a failure here instead of to sim-<seed>.jsonl.
@@ -55,12 +54,12 @@ fn main() -> ExitCode {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "files are the program's, not the simulator's")]
+#[expect(clippy::disallowed_methods, reason = "only the binary does file I/O")]
 fn replay_file(path: &Path, arguments: &Arguments) -> ExitCode {
     let shown = path.display();
     let text =
-        std::fs::read_to_string(path).map_err(|error| format!("cannot read {shown}: {error}"));
-    let is_none = |error| format!("{shown} is no list of actions: {error}");
+        std::fs::read_to_string(path).map_err(|error| format!("failed to read {shown}: {error}"));
+    let is_none = |error| format!("{shown} is not a valid action file: {error}");
     let (mut options, actions) = match text.and_then(|text| replay::read(&text).map_err(is_none)) {
         Ok(read) => read,
         Err(error) => {
@@ -130,7 +129,7 @@ fn report_failure(options: &Options, outcome: Outcome, arguments: &Arguments) ->
     if let Some(violation) = &outcome.violation {
         println!("seed {seed}: {violation}");
     }
-    println!("making {} actions fewer ...", outcome.actions.len());
+    println!("shrinking {} actions ...", outcome.actions.len());
     let shrunk = shrink::shrink(options, outcome, shrink::RUNS_MAX);
     let mut reported = options.clone();
     reported.keeps_trace = true;
@@ -146,15 +145,15 @@ fn report_failure(options: &Options, outcome: Outcome, arguments: &Arguments) ->
     let path = arguments.save.clone().unwrap_or_else(|| PathBuf::from(format!("sim-{seed}.jsonl")));
     save(&path, options, &shrunk.actions);
     let hand_over = if options.hands_over { " --hand-over" } else { "" };
-    println!("the whole run: cargo xtask sim{hand_over} --seed {seed} --events {}", options.events);
+    println!("to rerun the seed: cargo xtask sim{hand_over} --seed {seed} --events {}", options.events);
     ExitCode::from(1)
 }
 
-#[expect(clippy::disallowed_methods, reason = "files are the program's, not the simulator's")]
+#[expect(clippy::disallowed_methods, reason = "only the binary does file I/O")]
 fn save(path: &Path, options: &Options, actions: &[Action]) {
     match std::fs::write(path, replay::write(options, actions)) {
-        Ok(()) => println!("these actions alone: cargo xtask sim --replay {}", path.display()),
-        Err(error) => eprintln!("cannot write {}: {error}", path.display()),
+        Ok(()) => println!("to replay these actions: cargo xtask sim --replay {}", path.display()),
+        Err(error) => eprintln!("failed to write {}: {error}", path.display()),
     }
 }
 

@@ -1,6 +1,6 @@
-//! The intended members of each shard, and the steps that lead there.
+//! The target membership of each shard, and the changes that converge to it.
 //!
-//! Owns the plan, in place of `_system`. Must never change a shard's members in two ways at once.
+//! The plan stands in for `_system`. Each shard has at most one membership change in progress.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,9 +24,9 @@ const CLOSE_ENTRIES: u64 = 10;
 /// The intended members of a shard.
 pub(crate) struct ShardPlan {
     pub(crate) shard: ShardId,
-    /// The voter at each place.
+    /// The voter in each slot.
     pub(crate) members: BTreeMap<usize, ReplicaId>,
-    /// A non-voting replica and its place.
+    /// A non-voting replica and its slot.
     pub(crate) learner: Option<(usize, ReplicaId)>,
     pub(crate) change: Option<Change>,
     /// Members whose disks are lost and that are replaced next.
@@ -42,7 +42,7 @@ pub(crate) enum Change {
     Learn { new: ReplicaId, place: usize },
     /// The learner is removed.
     Unlearn { old: ReplicaId },
-    /// Any number of replicas come and go; [`crate::resize`] has the details.
+    /// Several replicas are added and removed; see [`crate::resize`].
     Resize,
 }
 
@@ -63,7 +63,7 @@ impl World {
         }
     }
 
-    /// Creates a shard with a replica at each of these places.
+    /// Creates a shard with a replica in each of these slots.
     pub(crate) fn found_shard(&mut self, shard: ShardId, places: Vec<usize>) {
         let members: BTreeMap<usize, ReplicaId> =
             places.into_iter().map(|place| (place, self.new_replica_id())).collect();
@@ -138,7 +138,7 @@ impl World {
     /// Begins to replace a shard's next lost member, if its members are not changing.
     fn replace_next(&mut self, number: usize) {
         let plan = &mut self.plans[number];
-        // The directory refuses it during a hand-over: the new replica would not have the released vault.
+        // The metadata rejects this during an ownership transfer: the new replica would not have the released vault.
         if plan.change.is_some() || self.hand_overs.involves(plan.shard) {
             return;
         }
@@ -174,8 +174,8 @@ impl World {
         true
     }
 
-    /// An operator command: moves the live replica of a shard at a place, or at the next place that has one, to a node
-    /// without a replica. The old replica votes until the change is done, and may lead.
+    /// An operator command: moves the shard's first live replica at or after slot `near` to a node without a replica.
+    /// The old replica votes until the change is done, and may lead.
     pub(crate) fn order_move(&mut self, number: usize, near: usize) -> bool {
         let plan = &self.plans[number];
         if !self.is_whole(plan) || !self.may_shrink() {
@@ -192,8 +192,8 @@ impl World {
         true
     }
 
-    /// The first running node from a place on that has no replica of the shard, not even a removed one, nor is to get back
-    /// one that its disk had. It may have had one.
+    /// The first running node at or after slot `near` that has no replica of the shard, not even a removed one, and is
+    /// not waiting for a lost one to be replaced. It may have had one in the past.
     pub(crate) fn spare_place(&self, shard: ShardId, near: usize) -> Option<usize> {
         let plan = self.plan_of(shard).expect("a shard has a plan");
         let mut places = (0..self.nodes.len()).map(|step| (near + step) % self.nodes.len());
@@ -239,7 +239,7 @@ impl World {
         self.plans.iter().find(|plan| plan.shard == shard)
     }
 
-    /// The place of a shard's newest leader, if one is known.
+    /// The slot of a shard's newest leader, if one is known.
     pub(crate) fn leader_place(&self, shard: ShardId) -> Option<usize> {
         let leaders = self.nodes.iter().filter_map(|node| {
             let seen = node.seen(shard)?;
@@ -248,7 +248,7 @@ impl World {
         leaders.max().map(|(_, place)| place)
     }
 
-    /// The place and the status of a shard's newest leader, if it still leads.
+    /// The slot and status of a shard's newest leader, if it still leads.
     pub(crate) fn leader(&self, shard: ShardId) -> Option<(usize, ReplicaStatus)> {
         let place = self.leader_place(shard)?;
         let status = self.nodes[place].status(shard);
@@ -292,7 +292,7 @@ impl World {
                 let learner = plan.learner.take().expect("it was removed");
                 self.write_tombstone(shard, learner);
             }
-            Change::Resize => unreachable!("it ends with a command"),
+            Change::Resize => unreachable!("a resize ends with a command"),
         }
     }
 
@@ -311,7 +311,8 @@ impl World {
             Change::Resize => None,
             // A leader that is being removed transfers leadership first, even in the middle of the change.
             Change::Replace { old: (_, old), .. } if status.replica_id == old => {
-                // As production: one that lacks entries may be waiting for a snapshot, and cannot take over until then.
+                // As in production, pick the most caught-up voter: a lagging one may be waiting for a snapshot, and
+                // cannot take over until then.
                 let others = status.members.iter().filter(|one| one.is_active);
                 let voters = others.filter(|one| conf.voters.contains(&one.replica.replica_id.0));
                 let to = voters.max_by_key(|one| one.matched)?;
@@ -339,7 +340,7 @@ impl World {
 fn is_over(change: Change, status: &ReplicaStatus) -> bool {
     let conf = &status.conf_state;
     match change {
-        // Only now may the shard lose another copy.
+        // Only now may the shard lose another replica.
         Change::Replace { old, new, .. } => {
             status.is_conf_durable
                 && conf.voters_outgoing.is_empty()

@@ -1,6 +1,5 @@
-//! The network between nodes: delays, losses, duplicates, and cut links.
-//!
-//! Owns what happens to a message after it was sent. Must never read its content; the module that flips bits does.
+//! The simulated network: message delay, loss, duplication and partitions. Payloads are opaque here; `hostile` corrupts
+//! them.
 
 use ledger_shard_core::effects::OutMessage;
 use ledger_types::NodeId;

@@ -1,6 +1,6 @@
-//! A node: the production core and state machine, a disk, clocks, and the stages between them.
+//! A simulated node: the production core and state machine, a disk, clocks, and the stages between them.
 //!
-//! Owns which state a crash destroys. Must never decide when anything happens.
+//! `Node` holds the state that survives a crash, and `Process` the state that does not.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -26,12 +26,12 @@ use crate::snapshots::{SnapshotCopy, Transfer};
 /// Unfinished log batches at which steps pause, as in production.
 const LOG_BATCHES_MAX: usize = 2;
 
-/// The node at a place. The place stays, but a new node takes it after a disk loss.
+/// The node in a slot (`place`). After a disk loss, a new node takes over the slot.
 #[derive(Default)]
 pub(crate) struct Node {
     pub(crate) place: usize,
     pub(crate) id: NodeId,
-    /// Number of process starts at this place; work of earlier processes is ignored.
+    /// Number of process starts in this slot; work of earlier processes is ignored.
     pub(crate) boot: u64,
     pub(crate) disk: Disk,
     pub(crate) clock: Clock,
@@ -39,10 +39,10 @@ pub(crate) struct Node {
     pub(crate) incoming: BTreeMap<ShardId, Rc<SnapshotCopy>>,
     /// Shards with an unfinished installation whose snapshot cannot be read any more.
     pub(crate) broken_installs: BTreeSet<ShardId>,
-    /// The last entries that damaged logs here have lost.
+    /// The last index that each corrupt log on this node has lost.
     pub(crate) logs_lost: BTreeMap<ShardId, u64>,
-    /// Shards whose damaged state was replaced here, by one that can be older, and the last entry that any such state
-    /// included.
+    /// Shards whose corrupt state was replaced on this node, possibly by an older one, and the highest index that any
+    /// replaced state had applied.
     pub(crate) replaced: BTreeMap<ShardId, u64>,
     pub(crate) process: Option<Process>,
     /// Number of active reasons to pause the process.
@@ -50,7 +50,7 @@ pub(crate) struct Node {
     /// Number of active reasons for slow syncs, and their duration.
     pub(crate) slow_sync_us: u64,
     pub(crate) slow_syncs: u32,
-    /// The disk was rejected: the node stays down until it is replaced.
+    /// The disk is lost: the node stays down until it is replaced.
     pub(crate) is_lost: bool,
     /// Its replicas then move to other nodes where possible.
     pub(crate) moves_away: bool,
@@ -63,7 +63,7 @@ pub(crate) struct Process {
     /// The clocks of the nodes that it receives messages from.
     pub(crate) clocks: ClusterClock,
     pub(crate) guard: ClockGuard,
-    /// The damaged replicas that it knows of; true for those whose state machine gets no more entries.
+    /// The known corrupt replicas; true for those whose state machine is stopped.
     pub(crate) damaged: BTreeMap<ShardId, bool>,
     pub(crate) leases: Leases,
     pub(crate) inbox: Vec<Input>,
@@ -72,12 +72,12 @@ pub(crate) struct Process {
     pub(crate) apply: VecDeque<ApplyJob>,
     pub(crate) is_apply_due: bool,
     pub(crate) shards: BTreeMap<ShardId, SeenStatus>,
-    /// Replicas that no request or message has named since the start.
+    /// Replicas that have received no request or message since startup.
     pub(crate) hibernated: BTreeMap<ShardId, ReplicaBoot>,
     pub(crate) outgoing: BTreeMap<SnapshotId, Rc<SnapshotCopy>>,
     pub(crate) fetching: BTreeMap<ShardId, Transfer>,
     pub(crate) installing: BTreeMap<ShardId, Installation>,
-    /// Removed replicas that the core was asked to end.
+    /// Removed replicas that the core was told to stop.
     pub(crate) destroying: BTreeSet<ReplicaId>,
     /// The shard whose rows are being replaced or deleted.
     pub(crate) changing: Option<ShardId>,

@@ -15,13 +15,13 @@ use crate::faults::Fault;
 use crate::swarm::Swarm;
 use crate::world::{Options, Sabotage, World};
 
-/// Election timeouts for which a quiesced replica may be wrong: one to notice silence, and the rest for clock drift and lost
-/// messages. The wake queue adds up to a tick per shard.
+/// Election timeouts for which a quiesced replica may be stale: one to detect an unresponsive node, and the rest for
+/// clock drift and lost messages. The wake queue adds up to a tick per shard.
 const STALE_TIMEOUTS_MAX: usize = 3;
 /// Data shards that some seeds get in addition, so that a failed node wakes many at once.
 const EXTRA_SHARDS: usize = 10;
 
-/// Since when each quiesced replica has been wrong, by place and shard.
+/// The time since which each quiesced replica has been stale, by slot and shard.
 pub(crate) type StaleReplicas = BTreeMap<(usize, ShardId), Micros>;
 
 /// Enables quiescence in most seeds, with pauses between requests in which it can happen.
@@ -64,7 +64,7 @@ impl World {
         self.options.sabotage == Some(Sabotage::NoWakeOnSilence) && Ping::decode(message).is_some()
     }
 
-    /// Fails if a quiesced replica has been wrong about its shard for too long.
+    /// Fails if a quiesced replica has had a stale view of its shard for too long.
     pub(crate) fn check_quiescence(&mut self) {
         let core = &self.swarm.core;
         let ticks_max = STALE_TIMEOUTS_MAX * core.election_ticks + self.plans.len();
@@ -95,13 +95,13 @@ impl World {
     fn stale_follower(&self, place: usize, status: &ReplicaStatus) -> Option<&'static str> {
         let leader = status.leader.and_then(|node| self.places.get(&node));
         let Some(&leader) = leader.filter(|leader| self.is_heard(**leader, place)) else {
-            return Some("its leader's node is silent");
+            return Some("its leader's node is unresponsive");
         };
         let seen = self.nodes[leader].seen(status.shard);
         let leads = seen.is_some_and(|seen| (seen.role, seen.term) == (Role::Leader, status.term));
         // Only the new leader can wake a follower that has missed an election.
         let is_connected = (0..self.nodes.len()).all(|other| self.are_connected(place, other));
-        (!leads && is_connected).then_some("its leader does not lead")
+        (!leads && is_connected).then_some("its leader has stepped down")
     }
 
     /// Why a quiesced leader should be awake.

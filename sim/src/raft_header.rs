@@ -1,7 +1,7 @@
-//! The first fields of an encoded Raft message, read and forged without the Raft library.
+//! A minimal codec for Raft messages, independent of the Raft library.
 //!
-//! Owns the minimum of the wire format that shows who promises what to whom. The cluster must never need it: it is for
-//! invariants and forged messages only.
+//! It covers only the fields that show votes and acknowledgements. Used for invariants and forged messages, never by
+//! the simulated cluster itself.
 
 use std::ops::Range;
 
@@ -30,7 +30,7 @@ pub(crate) struct WireMessage {
     pub(crate) context: Vec<u8>,
 }
 
-/// An entry in it.
+/// A log entry in a Raft message.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct WireEntry {
     #[prost(uint64, required, tag = "2")]
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_entry_of_a_forged_message_is_found() {
+    fn entries_locates_entry_in_forged_message() {
         let checksum = 5u32.to_be_bytes().to_vec();
         let entry = WireEntry { index: 300, term: 7, data: b"data".to_vec(), checksum };
         let plain = WireMessage { kind: APPEND, from: 900, index: 299, ..WireMessage::default() };

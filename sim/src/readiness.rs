@@ -1,7 +1,7 @@
-//! Readiness, checked by the production code, with the plan in place of `_system`.
+//! Runs the production readiness check, with the plan in place of `_system`.
 //!
-//! Owns the guarantee that orchestrators rely on: while every node reports ready, any one of them may lose its disk.
-//! Must never decide which one does.
+//! Verifies the guarantee that orchestrators rely on: while every node reports ready, any one of them may lose its
+//! disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::world::World;
 
 /// Ticks within which a leader has contacted a restarted node, as in production.
 const HEARING_TICKS: u32 = 20;
-/// The simulator never stops waiting: after a timeout the guarantee would not hold.
+/// Effectively disables the readiness timeout, after which the guarantee would not hold.
 const PATIENCE: Duration = Duration::from_secs(1_000_000);
 
 /// State of a process's readiness check.
@@ -79,7 +79,7 @@ impl World {
         }
         plan.members.keys().find_map(|&place| {
             let disk = &self.nodes[place].disk;
-            // A damaged row is detected when it is read, and is another fault.
+            // A corrupt row is a separate fault, detected when it is read.
             let applied = boot::shard_row(disk, shard).ok()?.applied_index;
             (applied == 0).then(|| format!("shard {shard} has no state at {place}"))
         })
@@ -138,7 +138,7 @@ impl World {
     }
 }
 
-/// A node as `_system` lists it. A new node has the name of the one whose place it takes.
+/// A node as `_system` lists it. A replacement node keeps the name of its slot.
 pub(crate) fn node_entity(id: NodeId, place: usize, state: NodeState) -> NodeEntity {
     let mut public_key = [0; 32];
     public_key[..8].copy_from_slice(&id.0.to_be_bytes());

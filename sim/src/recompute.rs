@@ -1,8 +1,7 @@
-//! Consistency of a shard's rows, checked after a snapshot installation and at the end of a run: everything that can be
-//! recomputed is.
+//! Consistency check of a shard's rows, run after a snapshot installation and at the end of a run.
 //!
-//! Owns the guarantees of the production check of received snapshots, computed independently on a node's rows. Must
-//! never repair anything, nor report rows with bad checksums: other invariants cover those.
+//! An independent implementation of the production verification of received snapshots: everything that can be
+//! recomputed is. It is read-only, and ignores rows with bad checksums, which other invariants cover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,9 +27,9 @@ use crate::snapshots::owned_vaults;
 /// The byte after the vault in a sessions key that marks an idempotency key.
 const SESSION_KEY: u8 = 1;
 
-/// Checks a shard's rows against each other and against its expected shard row. Returns the number of its vaults. A shard
-/// that `is_behind` still has to apply entries that it had applied before: vaults that these give away may have their
-/// next owner already.
+/// Checks a shard's rows against each other and against its expected shard row. Returns the number of its vaults. If
+/// `is_behind`, the shard still has to reapply entries, and the vaults that those release may already have their next
+/// owner.
 pub(crate) fn check(
     disk: &Disk,
     shard: ShardId,
@@ -39,13 +38,13 @@ pub(crate) fn check(
 ) -> Result<u64, String> {
     let found = boot::shard_row(disk, shard).map_err(|error| error.to_string())?;
     if found != *row {
-        return Err(format!("its row is {found:?}, and not {row:?}"));
+        return Err(format!("the shard row is {found:?}, expected {row:?}"));
     }
     let conf = &row.conf_state;
     let lists = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
     let lives = |id: &u64| row.replicas.iter().any(|replica| replica.replica_id.0 == *id);
     if let Some(id) = lists.into_iter().flatten().find(|id| !lives(id)) {
-        return Err(format!("member {id} lives nowhere"));
+        return Err(format!("member {id} has no node"));
     }
     let mut vaults = owned_vaults(disk, shard).map_err(|error| error.to_string())?;
     vaults.retain(|vault| !is_behind || !has_later_owner(disk, shard, *vault));
@@ -56,13 +55,13 @@ pub(crate) fn check(
     Ok(vaults.len() as u64)
 }
 
-/// The line of a vault in a shard's table.
+/// A vault's entry in a shard's owned table.
 fn owned_row(disk: &Disk, shard: ShardId, vault: VaultRef) -> Option<OwnedRow> {
     let line = only(disk, Family::Vaults, &owned_row_key(shard, vault));
     line.and_then(|line| OwnedRow::decode(line).ok())
 }
 
-/// True if another shard has adopted a vault here in a later epoch than the one in which this shard's table has it.
+/// True if another local shard has adopted a vault in a later epoch than the one in this shard's table.
 fn has_later_owner(disk: &Disk, shard: ShardId, vault: VaultRef) -> bool {
     let line = owned_row(disk, shard, vault);
     query::stored_row(disk, vault).is_ok_and(|row| {
@@ -74,7 +73,7 @@ fn check_vault(disk: &Disk, shard: ShardId, vault: VaultRef) -> Result<(), Strin
     let row = query::stored_row(disk, vault).map_err(|error| error.to_string())?;
     let line = owned_row(disk, shard, vault);
     if row.owner != shard || line.is_none_or(|line| line.owner_epoch != row.owner_epoch) {
-        return Err("its row names another owner or epoch".to_owned());
+        return Err("the vault row has another owner or epoch".to_owned());
     }
     if row.status == VaultStatus::Purged {
         return check_purged(disk, vault, &row);
@@ -93,13 +92,13 @@ fn check_purged(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), Stri
         rows.next().is_some()
     });
     if let Some(family) = left {
-        return Err(format!("it is purged, and has rows in {}", family.name()));
+        return Err(format!("purged vault has rows in {}", family.name()));
     }
     let anchor = &row.tree_anchor;
     let is_bare = (anchor.height, anchor.leaf_count, anchor.root_page) == (row.height, 0, None)
         && row.session_rows == 0
         && row.history_floor > row.height;
-    if is_bare { Ok(()) } else { Err(format!("it is purged, and its row is {row:?}")) }
+    if is_bare { Ok(()) } else { Err(format!("purged vault has row {row:?}")) }
 }
 
 /// Checks that the chain of headers ends with the tip, that the block log matches the headers, and that every needed
@@ -123,7 +122,7 @@ fn check_chain(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), Strin
         let anchor = &row.tree_anchor;
         let is_anchored = height != anchor.height || state == (anchor.root, anchor.leaf_count);
         if !follows || !is_anchored {
-            return Err(format!("block {height} does not belong there: {header:?}"));
+            return Err(format!("block {height} breaks the chain: {header:?}"));
         }
         (before, time_ns) = (hash::leaf(bytes), header.timestamp_ns);
         frontier.append(before, |level, index, node| {
@@ -133,7 +132,7 @@ fn check_chain(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), Strin
         });
         let tip = (row.block_hash, row.state_root, row.state_keys, row.block_time_ns);
         if height == row.height && (before, state.0, state.1, time_ns) != tip {
-            return Err(format!("block {height} is not the tip that its row names"));
+            return Err(format!("block {height} is not the tip in the vault row"));
         }
         rows += 1 + check_body(disk, vault, &header, bodies_from)?;
         let key = checkpoint_key(vault, frontier.size());
@@ -147,7 +146,7 @@ fn check_chain(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), Strin
     let (from, to) = vault_range(vault);
     let has_more = disk.range(Family::Blocks, &from, &to).count() > rows + nodes.len();
     if !is_log || row.tree_anchor.height > row.height || !nodes.iter().all(is_stored) || has_more {
-        return Err("its block log is not that of its headers".to_owned());
+        return Err("the block log does not match the headers".to_owned());
     }
     checkpoints.iter().try_for_each(|(row, log)| check_checkpoint(row, vault, log))
 }
@@ -184,7 +183,7 @@ fn check_body(
         == (header.tx_root, header.tx_count as usize)
     {
         true => Ok(1),
-        false => Err(format!("the body of block {height} is not the one of its header")),
+        false => Err(format!("the body of block {height} does not match its header")),
     }
 }
 
@@ -199,10 +198,10 @@ fn check_state(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), Strin
             (decoded.value_hash == hash::plain(value)).then_some((record, decoded))
         });
         let Some((record, decoded)) = split.filter(|_| StateKey::from_bytes(key).is_some()) else {
-            return Err(format!("the row of {key:x?} is none"));
+            return Err(format!("the row of {key:x?} is invalid"));
         };
         if decoded.modified_height > row.height {
-            return Err(format!("the row of {key:x?} is of a later block"));
+            return Err(format!("the row of {key:x?} is from a later block"));
         }
         leaves.push((key, hash::state_leaf(key, &hash::plain(record))));
     }
@@ -210,7 +209,7 @@ fn check_state(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), Strin
     let named = (row.state_root, row.state_keys);
     match found == named {
         true => Ok(()),
-        false => Err(format!("its rows have root and number {found:?}, its row names {named:?}")),
+        false => Err(format!("its rows have root and count {found:?}, expected {named:?}")),
     }
 }
 
@@ -238,7 +237,7 @@ fn check_the_rest(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), St
             superseded <= row.height && record.modified_height < superseded
         });
         if !is_right {
-            return Err(format!("a row of history is none: {key:x?}"));
+            return Err(format!("a history row is invalid: {key:x?}"));
         }
     }
     let sessions = disk.range(Family::Sessions, &from, &to);
@@ -247,16 +246,17 @@ fn check_the_rest(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), St
     for (_, value) in keys {
         count += 1;
         if SessionRow::decode(value).map_or(true, |session| session.height > row.height) {
-            return Err("a session is of no block".to_owned());
+            return Err("a session refers to no block".to_owned());
         }
     }
     match count == row.session_rows {
         true => Ok(()),
-        false => Err(format!("it has {count} sessions, its row counts {}", row.session_rows)),
+        false => Err(format!("found {count} sessions, but the vault row counts {}", row.session_rows)),
     }
 }
 
-/// Checks that the stored tree pages and the blocks above their anchor lead to every key. `disk` has no damage.
+/// Checks that every key is reachable from the stored tree pages and the blocks above their anchor. `disk` must have no
+/// corrupt rows.
 fn check_pages(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), String> {
     let (from, to) = vault_range(vault);
     let latest = disk.range(Family::Latest, &from, &to);
@@ -265,7 +265,7 @@ fn check_pages(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), Strin
     let proof = Applier::new(ApplyConfig::default()).prove(vault, &keys, None, disk);
     let proof = proof.map_err(|error| format!("its tree cannot be opened: {error}"))?;
     if proof.keys.iter().any(|key| key.value.is_none()) {
-        return Err("its tree does not lead to a key of its rows".to_owned());
+        return Err("its tree lacks a key of its rows".to_owned());
     }
     check_versions(disk, vault, row)
 }
@@ -273,7 +273,7 @@ fn check_pages(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), Strin
 /// Pages by ID and flush height.
 type Pages<'a> = BTreeMap<(u64, u64), &'a [u8]>;
 
-/// Checks that the rows of the tree family are exactly: the anchors, the pages of their trees, and a retirement row for
+/// Checks that the tree column family holds exactly the anchors, the pages of their trees, and a retirement row for
 /// each page that an anchor has and the next one does not.
 fn check_versions(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), String> {
     let (from, to) = vault_range(vault);
@@ -285,9 +285,9 @@ fn check_versions(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), St
             Some(TreeRow::Anchor { height }) => {
                 let anchor = TreeAnchor::decode(value).ok();
                 let anchor = anchor.filter(|anchor| anchor.height == height);
-                anchors.push(anchor.ok_or("an anchor of its tree is none")?);
+                anchors.push(anchor.ok_or("an anchor of its tree is invalid")?);
             }
-            _ => return Err(format!("a row of its tree is none: {key:x?}")),
+            _ => return Err(format!("a row of its tree is invalid: {key:x?}")),
         }
     }
     anchors.push(row.tree_anchor.clone());
@@ -297,7 +297,7 @@ fn check_versions(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), St
         let header = header.and_then(|bytes| BlockHeader::decode(bytes).ok());
         let state = header.map(|header| (header.state_root, header.state_keys));
         if state != Some((anchor.root, anchor.leaf_count)) {
-            return Err(format!("its tree at {} is not that of the block", anchor.height));
+            return Err(format!("its tree at height {} does not match the block", anchor.height));
         }
         let reached = reach(&pages, anchor)?;
         if let Some((height, old)) = before.replace((anchor.height, reached.clone())) {
@@ -313,7 +313,7 @@ fn check_versions(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), St
     match pages.keys().eq(&all) && retired == gone {
         true => Ok(()),
         false => {
-            Err("its tree has pages that no anchor leads to, or are not as retired".to_owned())
+            Err("its tree has unreachable pages or wrong retirement rows".to_owned())
         }
     }
 }
@@ -331,10 +331,10 @@ fn reach(pages: &Pages<'_>, anchor: &TreeAnchor) -> Result<BTreeSet<(u64, u64)>,
         let bytes = pages.get(&place).ok_or("its tree lacks a page")?;
         let found = PageSummary::read(bytes).map_err(|error| format!("its tree: {error}"))?;
         if (found.root, found.leaf_count) != (page.root, page.leaf_count) {
-            return Err("its tree has a page with another root".to_owned());
+            return Err("its tree has a page with the wrong root".to_owned());
         }
         if page.height > anchor.height {
-            return Err("a page is of a later block".to_owned());
+            return Err("a page is from a later block".to_owned());
         }
         reached.insert(place);
         waiting.extend(found.pages);
@@ -342,7 +342,7 @@ fn reach(pages: &Pages<'_>, anchor: &TreeAnchor) -> Result<BTreeSet<(u64, u64)>,
     Ok(reached)
 }
 
-/// The value of a row, damaged or not.
+/// The value of a row, even a corrupt one.
 fn only<'a>(disk: &'a Disk, family: Family, key: &[u8]) -> Option<&'a [u8]> {
     let end = [key, &[0]].concat();
     disk.range(family, key, &end).next().map(|(_, value)| value)

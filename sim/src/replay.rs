@@ -1,6 +1,4 @@
-//! Action files: one line of JSON for the run's options, then one per action.
-//!
-//! Owns their format and its errors. Must never touch a file itself.
+//! The action file format: one line of JSON for the run's options, then one per action. Callers do the file I/O.
 
 use clap::ValueEnum as _;
 use serde::{Deserialize, Serialize};
@@ -12,26 +10,26 @@ use crate::world::{Options, Sabotage};
 
 /// Format version.
 const VERSION: u32 = 1;
-/// Most actions in a file.
+/// Maximum number of actions in a file.
 const ACTIONS_MAX: usize = 1_000_000;
 
-/// Why a text is not a valid action list. Lines are counted from 1.
+/// An error while parsing an action file. Lines are counted from 1.
 #[derive(Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum ReplayError {
-    #[error("it is empty")]
+    #[error("the file is empty")]
     Empty,
     #[error("line {line}: {source}")]
     Line { line: usize, source: serde_json::Error },
-    #[error("its version is {0}, this program reads version {VERSION}")]
+    #[error("unsupported format version {0}, expected {VERSION}")]
     Version(u32),
-    #[error("there is no sabotage \"{0}\"")]
+    #[error("unknown sabotage \"{0}\"")]
     Sabotage(String),
-    #[error("line {line} is earlier than the one before")]
+    #[error("line {line}: timestamp is earlier than that of the previous action")]
     Order { line: usize },
     #[error("line {line}: only the last action may be \"heal\"")]
     Heal { line: usize },
-    #[error("it has more than {ACTIONS_MAX} actions")]
+    #[error("the file has more than {ACTIONS_MAX} actions")]
     TooLong,
 }
 

@@ -1,6 +1,4 @@
-//! Results of one or more runs, as numbers and as text.
-//!
-//! Owns the wording. Must never run anything.
+//! Results of one or more runs: violations, event counts, and their text output.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
@@ -33,7 +31,7 @@ macro_rules! counts {
             $(#[doc = $text] pub $name: u64,)*
             /// Faults that happened, by name.
             pub faults: BTreeMap<String, u64>,
-            /// Faults that were drawn but not possible.
+            /// Faults that were generated but could not be injected.
             pub misfits: BTreeMap<String, u64>,
         }
 
@@ -59,58 +57,58 @@ macro_rules! counts {
 }
 
 counts! {
-    turns: "turns",
+    turns: "core steps",
     sent: "messages sent",
     delivered: "messages delivered",
     lost: "messages lost",
-    duplicated: "messages repeated",
-    late: "messages late",
-    damaged: "messages damaged on their way, and noticed",
-    refused: "messages refused by a replica",
+    duplicated: "messages duplicated",
+    late: "messages delayed",
+    damaged: "corrupt messages detected",
+    refused: "messages rejected by a replica",
     syncs: "syncs",
-    boots: "starts",
-    shards_opened: "replicas opened that slept",
+    boots: "process starts",
+    shards_opened: "hibernated replicas opened",
     quiesced: "replicas quiesced",
     polls_quiesced: "checks of quiesced replicas",
-    left: "replicas found to have left their shard at a start",
+    left: "removed replicas found at startup",
     torn_batches: "torn batches dropped",
-    damage_found: "replicas found damaged",
-    replicas_repaired: "damaged replicas repaired",
+    damage_found: "replicas found corrupt",
+    replicas_repaired: "corrupt replicas repaired",
     logs_lost: "replicas that lost a part of their log",
-    installs_failed: "installations of snapshots failed",
-    disks_refused: "nodes replaced because of damage",
-    second_faults: "damages and losses while another copy of a shard was not intact",
-    clocks_found_wrong: "clocks found to be wrong by their nodes",
-    leads_given_up: "shards whose leader had a wrong clock and asked another to lead",
-    reborn: "nodes with a new life",
+    installs_failed: "snapshot installations failed",
+    disks_refused: "nodes replaced because of corruption",
+    second_faults: "disk faults while another replica of the shard was not intact",
+    clocks_found_wrong: "skewed clocks detected",
+    leads_given_up: "leadership transfers requested because of clock skew",
+    reborn: "nodes replaced",
     moved: "replicas of lost disks placed on another node",
-    moved_alive: "living replicas moved to another node",
-    changes_done: "changes of members done",
-    resized: "of them with any number of replicas",
-    given_up: "newcomers given up on their way",
-    old_copies: "looks of a leader at an old copy of its shard's entity",
+    moved_alive: "live replicas moved to another node",
+    changes_done: "membership changes completed",
+    resized: "multi-member changes completed",
+    given_up: "joining replicas abandoned",
+    old_copies: "leader polls with stale shard metadata",
     destroyed: "removed replicas destroyed",
-    destructions_resumed: "destructions gone on with at a start",
+    destructions_resumed: "destructions resumed at startup",
     returned: "replicas placed on a node that had the shard before",
-    snapshots_created: "snapshots cut",
+    snapshots_created: "snapshots created",
     snapshots_failed: "snapshots failed",
     snapshots_installed: "snapshots installed",
-    snapshots_resumed: "installations gone on with at a start",
-    vaults_recomputed: "vaults computed again after an installation",
+    snapshots_resumed: "snapshot installations resumed at startup",
+    vaults_recomputed: "vaults verified after an installation",
     entries_applied: "entries applied",
     blocks: "blocks sealed",
-    hand_overs: "hand-overs ended",
-    relocations: "moves of vaults to other nodes ended",
-    drivers_crashed: "crashes of a node right after it took a step of a move",
+    hand_overs: "ownership transfers completed",
+    relocations: "vault relocations completed",
+    drivers_crashed: "crashes right after a step of a vault move",
     checkpoints: "recorded checkpoints compared",
     requests: "requests",
-    skipped: "requests left out because every client was busy",
+    skipped: "requests skipped because every client was busy",
     acknowledged: "requests acknowledged",
-    conditions_failed: "requests refused by a condition",
-    unknown: "requests given up",
-    timeouts: "attempts without an answer",
-    refusals: "attempts refused",
-    repeats: "answered requests sent again",
+    conditions_failed: "requests rejected by a condition",
+    unknown: "requests abandoned",
+    timeouts: "attempts timed out",
+    refusals: "attempts rejected",
+    repeats: "completed requests resent",
     reads: "reads checked",
     lease_reads: "reads served under a lease",
     lease_reads_waited: "lease reads that waited for apply",
@@ -118,10 +116,10 @@ counts! {
     expired: "expired entities removed",
     purges: "vaults purged by a replica",
     reads_of_purged: "reads of purged vaults",
-    checked: "answers checked",
+    checked: "responses checked",
     polls_all_ready: "polls at which every node was ready",
     replicas_compared: "replicas compared at the end",
-    recovery_us: "microseconds from repair to rest",
+    recovery_us: "microseconds from healing to recovery",
 }
 
 impl Counts {
@@ -132,7 +130,7 @@ impl Counts {
             // Writing to a string cannot fail.
             let _ = writeln!(out, "{count:>14}  {text}");
         }
-        for (title, list) in [("faults", &self.faults), ("faults that did not fit", &self.misfits)]
+        for (title, list) in [("faults", &self.faults), ("faults skipped", &self.misfits)]
         {
             let items: Vec<String> =
                 list.iter().map(|(name, count)| format!("{name} {count}")).collect();

@@ -1,7 +1,8 @@
-//! Changes of any number of a shard's replicas, with the commands of `_system` and the steps of a node.
+//! Multi-member configuration changes, using the production `_system` commands and leader steps.
 //!
-//! Owns the entities that these commands read and write, in place of `_system`, and every copy of a shard's entity that a
-//! leader may still hold. Must never leave a shard with fewer than three voters: the other faults rely on them.
+//! This module stores the entities that the commands read and write, in place of `_system`, and every version of a
+//! shard's entity that a leader may still have cached. A shard always keeps at least three voters, which the other
+//! faults rely on.
 
 use std::collections::BTreeMap;
 
@@ -23,11 +24,11 @@ use crate::members::{Change, ShardPlan};
 use crate::readiness::node_entity;
 use crate::world::World;
 
-/// Fewest voters of a shard.
+/// Minimum number of voters in a shard.
 pub(crate) const VOTERS_MIN: usize = 3;
-/// Share of the looks, per million, at which a leader has an old copy of the entity.
+/// Probability per poll, per million, that a leader has a stale copy of the entity.
 const OLD_COPY_SHARE: u64 = 300_000;
-/// Share of the looks, per million, at which a newcomer is given up, if it may be.
+/// Probability per poll, per million, that a joining replica is abandoned, if allowed.
 const GIVE_UP_SHARE: u64 = 30_000;
 
 /// The entities of `_system` that commands about one shard need.
@@ -57,7 +58,7 @@ pub(crate) struct Resize {
     /// The shard's entity since the newest change began, after each command.
     copies: Vec<ShardEntity>,
     places: BTreeMap<ReplicaId, usize>,
-    /// A newcomer may still be given up.
+    /// True if a joining replica may still be abandoned.
     may_give_up: bool,
 }
 
@@ -67,7 +68,7 @@ impl Resize {
         self.copies.last().expect("it begins with one")
     }
 
-    /// Every replica that takes part in the change, with its place.
+    /// Every replica that takes part in the change, with its slot.
     pub(crate) fn places(&self) -> Vec<(usize, ReplicaId)> {
         self.places.iter().map(|(&replica_id, &place)| (place, replica_id)).collect()
     }
@@ -82,7 +83,7 @@ impl Resize {
         }
     }
 
-    /// Applies a command; `None` if it is refused.
+    /// Applies a command; `None` if it is rejected.
     fn apply(&mut self, command: &SystemCommand) -> Option<SystemResult> {
         let shard = self.entity().id;
         let body = command.encode().expect("the command is valid");
@@ -94,7 +95,7 @@ impl Resize {
             match operation {
                 Operation::SetEntity { key, value, .. } => self.entities.0.insert(key, value),
                 Operation::DeleteEntity { key } => self.entities.0.remove(&key),
-                other => panic!("no command of the directory does this: {other:?}"),
+                other => panic!("unexpected operation from a metadata command: {other:?}"),
             };
         }
         let value = &self.entities.0[&shard_key(shard)];
@@ -132,7 +133,7 @@ impl World {
         self.begin_resize(number, spare[..add].to_vec(), remove)
     }
 
-    /// Takes the replicas of a shard to these places. False if that is impossible now.
+    /// Moves the replicas of a shard to these slots. Returns false if that is impossible now.
     pub(crate) fn order_places(&mut self, number: usize, places: &[usize]) -> bool {
         let plan = &self.plans[number];
         let spare = self.spare_nodes(plan.shard, 0);
@@ -143,7 +144,7 @@ impl World {
         add.iter().all(|node| spare.contains(node)) && self.begin_resize(number, add, remove)
     }
 
-    /// Records the change and creates the new replicas. False if it is refused.
+    /// Records the change and creates the new replicas. Returns false if it is rejected.
     fn begin_resize(&mut self, number: usize, add: Vec<NodeId>, remove: Vec<ReplicaId>) -> bool {
         let shard = self.plans[number].shard;
         let resize = self.first_entities(number);
@@ -156,7 +157,7 @@ impl World {
         true
     }
 
-    /// The running nodes without a replica of the shard, from a place on.
+    /// The running nodes without a replica of the shard, starting at slot `near`.
     fn spare_nodes(&self, shard: ShardId, near: usize) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = Vec::new();
         for step in 0..self.nodes.len() {
@@ -201,7 +202,7 @@ impl World {
         Resize { entities, copies, places, may_give_up: true }
     }
 
-    /// Applies the command and creates the new replicas. False if it is refused.
+    /// Applies the command and creates the new replicas. Returns false if it is rejected.
     fn change_replicas(&mut self, number: usize, command: ChangeReplicas) -> bool {
         let (shard, nodes) = (command.shard, command.add.clone());
         let resize = self.resizes.get_mut(&shard).expect("the shard has its entities");
@@ -271,7 +272,7 @@ impl World {
         self.give(place, Input::ChangeMembers { shard, epoch: copy.epoch, change });
     }
 
-    /// Once per change, a newcomer may be given up on its way, with another one in its place if a node can take it.
+    /// At most once per change, abandons a joining replica, and replaces it if a spare node exists.
     fn give_up_newcomer(&mut self, number: usize) {
         let shard = self.plans[number].shard;
         let resize = &self.resizes[&shard];

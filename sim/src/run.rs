@@ -1,6 +1,4 @@
-//! One run from its options to its outcome.
-//!
-//! Owns the boundary at which a panic of the core becomes a violated invariant.
+//! Runs one simulation. A panic in the core is caught and reported as an invariant violation.
 
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
@@ -35,7 +33,7 @@ thread_local! {
     static IS_RUNNING: RefCell<bool> = const { RefCell::new(false) };
 }
 
-/// Runs a seed, with actions drawn from it or with the given ones.
+/// Runs a seed, with the given actions or with actions generated from it.
 pub fn run(options: &Options, given: Option<&[Action]>) -> Outcome {
     keep_panics_quiet();
     let mut world = World::new(options.clone(), given.map(|list| with_end(list.to_vec(), 0)));

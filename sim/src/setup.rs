@@ -1,6 +1,6 @@
 //! The commands that create the first `_system` entities and every vault, before any fault.
 //!
-//! Owns that each of them is applied. They are ordinary commands in the log.
+//! They are ordinary log commands, and are retried until each is applied.
 
 use ledger_proof::Threshold;
 use ledger_shard_core::command::CommandKind;
@@ -21,7 +21,7 @@ use crate::world::World;
 pub(crate) struct Step {
     shard: ShardId,
     command: Vec<u8>,
-    /// Its outcome is awaited. If that is unknown, it is sent again.
+    /// True while the command is in flight. It is resent if the outcome is unknown.
     pub(crate) is_asked: bool,
     pub(crate) is_done: bool,
 }
@@ -31,7 +31,7 @@ pub(crate) fn steps(swarm: &Swarm, hands_over: bool) -> Vec<Step> {
     let mut steps: Vec<Step> = directory(swarm, hands_over)
         .iter()
         .map(|command| {
-            let body = command.encode().expect("the directory's first commands are legal");
+            let body = command.encode().expect("the initial metadata commands are valid");
             step(ShardId::SYSTEM, VaultRef::SYSTEM, CommandKind::System, &body)
         })
         .collect();
@@ -90,7 +90,7 @@ fn directory(swarm: &Swarm, hands_over: bool) -> Vec<SystemCommand> {
 /// Creates the vaults that begin in a shard: those of the namespace with the same number.
 fn vaults_of(shard: u64, count: u64) -> Vec<SystemCommand> {
     let (name, home) = (format!("home{shard}"), Some(ShardId(shard)));
-    // This is vault 0, too.
+    // This also creates vault 0.
     let mut commands = vec![SystemCommand::CreateNamespace(CreateNamespace { name, shard: home })];
     for number in 0..count {
         let (namespace, vault) = (NamespaceId(shard), Some(VaultId(number)));

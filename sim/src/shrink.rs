@@ -1,6 +1,5 @@
-//! Shrinks a list of actions that violates an invariant.
-//!
-//! Owns the search. Must never check invariants itself: a list counts only if running it violates the same one.
+//! Shrinks a failing action list by delta debugging. A shorter list is kept only if running it violates the same
+//! invariant.
 
 use crate::actions::{Act, Action};
 use crate::run::{Outcome, run, with_end};

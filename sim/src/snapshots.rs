@@ -1,7 +1,7 @@
 //! Snapshots between nodes: created from one view, fetched in steps, verified, and installed with a marker.
 //!
-//! Owns the same rules as production: rows of vaults that are equally new here stay, a partly replaced vault has no
-//! row, and a crash between any two steps is repaired at the next start.
+//! Follows the same rules as production: vaults that are equally new locally are kept, a partially replaced vault has
+//! no row, and a crash between any two steps is repaired at the next startup.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -32,13 +32,13 @@ use crate::world::{Sabotage, Work, World};
 pub(crate) const MARKER_PREFIX: &[u8] = b"install/";
 /// Maximum number of steps of a transfer.
 const FETCH_STEPS_MAX: u64 = 8;
-/// Steps without an answer after which a transfer fails.
+/// Number of steps without a response after which a transfer fails.
 const FETCH_MISSES_MAX: u32 = 10;
 
 /// Keys and values in key order.
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// A snapshot: its manifest, and its rows by family.
+/// A snapshot: its manifest, and its rows by column family.
 pub(crate) struct SnapshotCopy {
     pub(crate) manifest: SnapshotManifest,
     rows: Vec<(Family, Rows)>,
@@ -165,7 +165,7 @@ impl World {
     fn end_fetch(&mut self, place: usize, shard: ShardId, cut: Option<Rc<SnapshotCopy>>) {
         let node = &mut self.nodes[place];
         let process = node.process.as_mut().expect("checked by the caller");
-        let fetching = process.fetching.remove(&shard).expect("it was on its way");
+        let fetching = process.fetching.remove(&shard).expect("the transfer is in progress");
         let (id, verified) = (fetching.manifest.id, cut.is_some());
         if let Some(cut) = cut {
             node.incoming.insert(shard, cut);
@@ -178,7 +178,7 @@ impl World {
     /// Starts the installation, after everything before it was written and applied.
     pub(crate) fn begin_install(&mut self, place: usize, wanted: InstallSnapshot) {
         let shard = wanted.manifest.shard;
-        // Applying the entries before it may have found a damaged row, which ends the process.
+        // Applying the preceding entries may have found a corrupt row, which stops the process.
         let node = &mut self.nodes[place];
         let Some(process) = &mut node.process else { return };
         let is_damaged = process.damaged.contains_key(&shard);
@@ -198,7 +198,7 @@ impl World {
         }
         let node = &mut self.nodes[place];
         let process = node.process.as_ref().expect("checked by the caller");
-        let mut installation = process.installing.get(&shard).expect("it is on its way").clone();
+        let mut installation = process.installing.get(&shard).expect("the installation is in progress").clone();
         let InstallSnapshot { manifest, replica_id, hard_state, .. } = &installation.wanted;
         let Some(cut) = node.incoming.get(&shard).filter(|cut| cut.manifest.id == manifest.id)
         else {
@@ -209,7 +209,7 @@ impl World {
         if step == 0 {
             match Plan::new(&node.disk, &cut, kind) {
                 Ok(plan) => installation.plan = plan,
-                // Rows here are damaged: once more, in place of everything.
+                // Local rows are corrupt: retry with a full replacement.
                 Err(_) => installation.kind = Kind::Everything,
             }
         }
@@ -223,7 +223,7 @@ impl World {
             let left = installation.plan.left.clone();
             process.installing.insert(shard, installation);
             if step == 0 {
-                // They are repaired, too.
+                // Their owners need a repair too.
                 left.into_iter().for_each(|owner| self.unreadable(place, owner));
             }
             if step == 1 && self.install_fails() {
@@ -245,7 +245,7 @@ impl World {
         self.installed(place, &installation);
     }
 
-    /// Resumes installations that a crash interrupted. False if the disk is damaged.
+    /// Resumes installations that a crash interrupted. Returns false if the disk is corrupt.
     pub(crate) fn finish_installs(&mut self, place: usize) -> bool {
         let node = &mut self.nodes[place];
         let (from, to) = (MARKER_PREFIX.to_vec(), prefix_end(MARKER_PREFIX));
@@ -271,7 +271,7 @@ impl World {
             };
             node.incoming.remove(&shard);
             let Ok(plan) = Plan::new(&node.disk, &cut, marker.kind) else {
-                // Rows here are damaged. The replica is stopped until it gets another snapshot.
+                // Local rows are corrupt. The replica is stopped until it gets another snapshot.
                 node.broken_installs.insert(shard);
                 continue;
             };
@@ -286,9 +286,9 @@ impl World {
         true
     }
 
-    /// While a leader keeps a snapshot for a member, its log must have the entries after it. Otherwise the member would
-    /// need another at once, and so on forever if snapshots are slower than writes. Ignores former members, and logs that
-    /// were damaged.
+    /// While a leader keeps a snapshot for a member, its log must retain the entries after it. Otherwise the member
+    /// would immediately need another snapshot, and never catch up if snapshots are slower than writes. Ignores former
+    /// members, and logs that were corrupt.
     fn check_in_time(&mut self, manifest: &SnapshotManifest, receiver: ReplicaId) {
         let Some(&sender) = self.places.get(&manifest.sender.node) else { return };
         let Some(process) = &self.nodes[sender].process else { return };
@@ -299,13 +299,13 @@ impl World {
         let is_lost = self.nodes[sender].logs_lost.get(&manifest.shard) > Some(&index);
         if is_kept && is_member && first > index + 1 && !is_lost {
             let detail = format!("shard {}: snapshot {index}, log from {first}", manifest.shard);
-            self.fail("snapshot in time", detail);
+            self.fail("log retained for snapshot", detail);
         }
     }
 
     /// Checks that the installed rows match the manifest and each other.
     fn check_installed(&mut self, place: usize, manifest: &SnapshotManifest, plan: &Plan) {
-        // Vaults that were newer here are kept, and one of their rows may be damaged.
+        // Vaults that were newer locally are kept, and one of their rows may be corrupt.
         let is_damaged = !plan.left.is_empty() || self.has_damaged_state(place, manifest.shard);
         if self.options.is_blind || is_damaged {
             return;
@@ -341,7 +341,7 @@ impl SnapshotCopy {
         })
     }
 
-    /// The rows of one family, in order.
+    /// The rows of one column family, in order.
     pub(crate) fn family(&self, family: Family) -> impl Iterator<Item = &(Vec<u8>, Vec<u8>)> {
         let rows = self.rows.iter().filter(move |(of, _)| *of == family);
         rows.flat_map(|(_, rows)| rows)
@@ -363,7 +363,7 @@ pub(crate) fn owned_vaults(disk: &Disk, shard: ShardId) -> Result<Vec<VaultRef>,
     Ok(owned_lines(disk, shard)?.into_iter().map(|(vault, _)| vault).collect())
 }
 
-/// The vaults of a shard, in order, each with the epoch since which its table has it.
+/// The vaults of a shard, in order, each with its ownership epoch.
 pub(crate) fn owned_lines(
     disk: &Disk,
     shard: ShardId,
@@ -371,9 +371,9 @@ pub(crate) fn owned_lines(
     let mut lines = Vec::new();
     let (from, to) = owned_rows_range(shard);
     disk.scan(Family::Vaults, &from, &to, &mut |key, value| {
-        let owned = OwnedRow::decode(value).expect("rows are in their format");
+        let owned = OwnedRow::decode(value).expect("rows are well-formed");
         if owned.state == OwnedState::Active {
-            let vault = VaultRef::from_prefix(&key[9..]).expect("a line names a vault");
+            let vault = VaultRef::from_prefix(&key[9..]).expect("an owned table key contains a vault");
             lines.push((vault, owned.owner_epoch));
         }
         true
@@ -381,14 +381,15 @@ pub(crate) fn owned_lines(
     Ok(lines)
 }
 
-/// The vaults in a shard's snapshots: those that it owns, and those that it has released and nobody has adopted here.
+/// The vaults in a shard's snapshots: those that it owns, and those that it has released and no local shard has
+/// adopted.
 fn stored_vaults(disk: &Disk, shard: ShardId) -> Result<Vec<VaultRef>, ReadFault> {
     let mut vaults = Vec::new();
     let (from, to) = owned_rows_range(shard);
     for (key, _) in disk.range(Family::Vaults, &from, &to) {
-        let vault = VaultRef::from_prefix(&key[9..]).expect("a line names a vault");
+        let vault = VaultRef::from_prefix(&key[9..]).expect("an owned table key contains a vault");
         let row = disk.get(Family::Vaults, &vault_row_key(vault))?;
-        let row = row.map(|row| VaultRow::decode(&row).expect("rows are in their format"));
+        let row = row.map(|row| VaultRow::decode(&row).expect("rows are well-formed"));
         if row.is_some_and(|row| row.owner == shard) {
             vaults.push(vault);
         }
@@ -396,7 +397,7 @@ fn stored_vaults(disk: &Disk, shard: ShardId) -> Result<Vec<VaultRef>, ReadFault
     Ok(vaults)
 }
 
-/// The current rows of a shard; `None` if one is damaged or the receiver is not a member.
+/// The current rows of a shard; `None` if one is corrupt or the receiver is not a member.
 fn cut_rows(
     disk: &Disk,
     wanted: &CreateSnapshot,
@@ -419,7 +420,7 @@ fn cut_rows(
         scanned.ok().map(|()| rows)
     };
     let vaults = stored_vaults(disk, shard).ok()?;
-    // One that has a later owner here: the table is that of an older state, whose log has not been applied again yet.
+    // A vault has a later local owner: the table is from an older state, whose log has not been replayed yet.
     if owned_vaults(disk, shard).ok()?.iter().any(|vault| !vaults.contains(vault)) {
         return None;
     }
@@ -459,9 +460,9 @@ fn cut_rows(
 fn falsify(rows: &mut [(Family, Rows)]) {
     let latest = rows.iter_mut().filter(|(family, _)| *family == Family::Latest);
     for (_, row) in latest.flat_map(|(_, rows)| rows) {
-        let (record, value) = split_latest(row).expect("rows are in their format");
+        let (record, value) = split_latest(row).expect("rows are well-formed");
         if !value.is_empty() {
-            let mut record = Record::decode(record).expect("rows are in their format");
+            let mut record = Record::decode(record).expect("rows are well-formed");
             let value = [value, b"!"].concat();
             record.value_hash = hash::plain(&value);
             *row = [&record.encode()[..], &value].concat();
@@ -470,7 +471,7 @@ fn falsify(rows: &mut [(Family, Rows)]) {
     }
 }
 
-/// One step of an installation. Each can be repeated.
+/// Runs one step of an installation. Each step is idempotent.
 fn run_step(node: &mut Node, cut: &SnapshotCopy, marker: &Marker, plan: &Plan, step: u8) {
     let Plan { taken, dropped, .. } = plan;
     let vaults: Vec<VaultRef> = taken.iter().chain(dropped).copied().collect();
@@ -481,7 +482,7 @@ fn run_step(node: &mut Node, cut: &SnapshotCopy, marker: &Marker, plan: &Plan, s
             rows.extend(vaults.iter().map(|&vault| delete(Family::Vaults, vault_row_key(vault))));
             for (key, value) in cut.family(Family::Vaults) {
                 if let Some(vault) = split_vault_row_key(key).filter(|one| taken.contains(one)) {
-                    let row = VaultRow::decode(value).expect("rows are in their format");
+                    let row = VaultRow::decode(value).expect("rows are well-formed");
                     let line = OwnedRow { owner_epoch: row.owner_epoch, state: OwnedState::Active };
                     rows.push(put(Family::Vaults, owned_row_key(shard, vault), line.encode()));
                 }

@@ -1,7 +1,6 @@
-//! The stages after a step: log writes with a sync, and committed entries through the state machine.
+//! The simulated log and apply stages: log writes with a sync, and committed entries through the state machine.
 //!
-//! Owns how much work may be outstanding, and when requests are answered. Must never acknowledge before the sync,
-//! except as a sabotage.
+//! Nothing is acknowledged before the sync, unless a sabotage is enabled.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -79,11 +78,11 @@ impl World {
         }
     }
 
-    /// A sync ended.
+    /// Completes a sync.
     pub(crate) fn synced(&mut self, place: usize) {
         let node = &mut self.nodes[place];
         let process = node.process.as_mut().expect("the disk of a running process");
-        let work = process.log.busy.take().expect("a sync was under way");
+        let work = process.log.busy.take().expect("a sync is in progress");
         node.disk.synced(work.batch);
         self.counts.syncs += 1;
         let is_durable = |applied: &mut (u64, ReplicaId, u64)| applied.0 <= work.batch;
@@ -170,7 +169,7 @@ impl World {
         }
     }
 
-    /// Applies entries, writes the resulting rows, and answers the callers. If that fails, nothing is written.
+    /// Applies entries, writes the resulting rows, and responds to the callers. On failure, nothing is written.
     pub(crate) fn apply_entries(
         &mut self,
         place: usize,
@@ -201,7 +200,7 @@ impl World {
         process.applier.written();
         self.counts.purges += erased.len() as u64;
         for one in committed {
-            let index = one.entries.last().expect("committed entries are never none").index;
+            let index = one.entries.last().expect("committed entries are never empty").index;
             process.applied.push_back((batch, process.shards[&one.shard].replica_id, index));
             process.inbox.push(Input::Applied { shard: one.shard, index });
             self.counts.entries_applied += one.entries.len() as u64;
@@ -233,7 +232,7 @@ impl World {
         }
     }
 
-    /// Answers the clients of applied commands. Without a result, the outcome is reported as unknown.
+    /// Responds to the clients of applied commands. Without a result, the outcome is reported as unknown.
     fn answer(&mut self, place: usize, replies: Vec<CommandReply>, waiting: &[ProposedCommand]) {
         if waiting.is_empty() {
             return;
@@ -252,7 +251,7 @@ impl World {
 
 fn add_persist(rows: &mut Vec<RowWrite>, one: &Persist) {
     if let Some((low, high)) = one.delete {
-        assert!(low <= high, "a range to delete is not empty");
+        assert!(low <= high, "the range to delete must not be empty");
         rows.extend(
             (low..=high).map(|index| delete(Family::Raft, raft_entry_key(one.shard, index))),
         );
@@ -267,7 +266,7 @@ fn add_persist(rows: &mut Vec<RowWrite>, one: &Persist) {
     }
 }
 
-/// The second copy of a later term, which damage to the log does not affect.
+/// The second copy of a newer term, which log corruption does not affect.
 fn promise(disk: &Disk, one: &Persist) -> Option<RowWrite> {
     let (before, term) = (stored_promise(disk, one.shard), one.hard_state?.term);
     let promise = PromiseRow { term, ..before };
@@ -275,7 +274,7 @@ fn promise(disk: &Disk, one: &Persist) -> Option<RowWrite> {
 }
 
 fn add_truncation(rows: &mut Vec<RowWrite>, one: &TruncateLog) {
-    assert!(one.first <= one.index || one.replaced.is_some(), "something is to be written");
+    assert!(one.first <= one.index || one.replaced.is_some(), "the truncation must write something");
     let gone = one.first..=one.index;
     rows.extend(gone.map(|index| delete(Family::Raft, raft_entry_key(one.shard, index))));
     let local = LocalState {
@@ -290,15 +289,15 @@ fn add_truncation(rows: &mut Vec<RowWrite>, one: &TruncateLog) {
     }
 }
 
-/// True if the log on disk begins with the first wanted entry or before it. The core treats one that is missing like a
-/// damaged one, which would hide a bug here.
+/// True if the log on disk starts at or before the first wanted entry. The core treats a missing entry like a corrupt
+/// one, which would hide a bug.
 fn is_in_log(disk: &Disk, wanted: FetchLog) -> bool {
     let local = disk.get(Family::Raft, &raft_local_key(wanted.shard)).ok().flatten();
     let local = local.and_then(|row| LocalState::decode(&row).ok());
     local.is_some_and(|local| local.truncated_index < wanted.low)
 }
 
-/// Reads old log entries from disk; `None` if one is damaged.
+/// Reads old log entries from disk; `None` if one is corrupt.
 fn fetch(disk: &Disk, wanted: FetchLog) -> Option<Vec<LogEntry>> {
     let mut entries: Vec<LogEntry> = Vec::new();
     let mut bytes = 0;
@@ -310,7 +309,7 @@ fn fetch(disk: &Disk, wanted: FetchLog) -> Option<Vec<LogEntry>> {
             return false;
         }
         bytes += value.len() as u64;
-        entries.push(decode_raft_entry(next, value).expect("an undamaged row is in its format"));
+        entries.push(decode_raft_entry(next, value).expect("an intact row is well-formed"));
         true
     });
     read.is_ok().then_some(entries)

@@ -1,6 +1,7 @@
 //! The parameters of a seed: cluster size, speed of the components, and the frequency of each fault.
 //!
-//! Owns how they are drawn. Many seeds with a few faults each find more than one mix with all of them.
+//! This is swarm testing (Groce et al., 2012): many seeds with a few fault types each find more bugs than one mix with
+//! all of them.
 
 use clap::ValueEnum as _;
 use ledger_shard_core::CoreConfig;
@@ -18,7 +19,7 @@ const FIRST_FAULTS: usize = 16;
 #[derive(Clone, Debug)]
 pub(crate) struct Swarm {
     pub(crate) nodes: usize,
-    /// Places of each shard's initial replicas.
+    /// Slots of each shard's initial replicas.
     pub(crate) shards: Vec<Vec<usize>>,
     pub(crate) vaults_per_shard: u64,
     pub(crate) clients: usize,
@@ -55,7 +56,7 @@ pub(crate) struct Swarm {
     pub(crate) wall_jump_ms: u64,
     /// Shards hibernate after a start until a request or message names them.
     pub(crate) sleeps: bool,
-    /// Requests per million after which there is none for seconds.
+    /// Probability, per million, that a request is followed by seconds of idleness.
     pub(crate) lulls: u64,
     /// Leaders hold their leases all the time, as under a steady read load.
     pub(crate) keeps_leases: bool,
@@ -144,7 +145,7 @@ impl Swarm {
     }
 }
 
-/// Three places, or all of them.
+/// Three random slots, or all of them.
 fn places(chance: &mut Chance, nodes: usize) -> Vec<usize> {
     let mut places: Vec<usize> = (0..nodes).collect();
     if nodes == 3 || chance.hits(250_000) {

@@ -1,7 +1,7 @@
-//! What ends by time: expiring entities and purged vaults. The production rules decide on a node's clocks, and the
-//! result is checked against simulated time.
+//! Time-based deletion: entity expiry and vault purges.
 //!
-//! Owns what may not happen early, however clocks jump. Must never give a node the simulated time.
+//! The production rules decide on a node's own clocks, and the result is checked against simulated time, which nodes
+//! never see. Nothing may be deleted early, however clocks jump.
 
 use ledger_shard_core::apply::NewBlock;
 use ledger_shard_core::query;
@@ -10,14 +10,14 @@ use ledger_types::{Operation, VaultRef};
 use crate::clock::world_ns;
 use crate::world::World;
 
-/// Maximum error of a time that a majority agrees on: unheard clocks drift by up to a fifth.
+/// Maximum error of a time that a majority agrees on: clocks drift by up to a fifth between readings.
 const WRONG_MAX_NS: u64 = 15_000_000_000;
 /// Maximum number of expired entities that one transaction removes.
 const EXPIRED_MAX: usize = 20;
 const SECOND_NS: u64 = 1_000_000_000;
 
 impl World {
-    /// The time that a majority of clocks agrees on, as the node at a place sees them.
+    /// The time that a majority of clocks agrees on, as the node at `place` sees them.
     fn agreed_ns(&mut self, place: usize) -> Option<u64> {
         let node = &mut self.nodes[place];
         let own = node.clock.now(self.now);
@@ -37,8 +37,8 @@ impl World {
         let latest_s = (world_ns(self.now) + WRONG_MAX_NS) / SECOND_NS;
         if let Some((key, at)) = found.iter().find(|(_, at)| *at > latest_s) {
             self.fail(
-                "nothing ends early",
-                format!("node {place} takes {key} for expired at {at}"),
+                "no premature expiry",
+                format!("node {place} considers {key} expired, but it expires at {at}"),
             );
         }
         let expire = |(key, expired_at)| Operation::ExpireEntity { key, expired_at };
@@ -55,7 +55,7 @@ impl World {
             let passed_ns = (self.now - asked) * 1_000;
             if passed_ns + WRONG_MAX_NS < retention_ns {
                 let detail = format!("node {place} purges {vault} after {passed_ns} ns");
-                self.fail("nothing ends early", detail);
+                self.fail("no premature expiry", detail);
             }
         }
         is_due

@@ -1,7 +1,7 @@
-//! Clients: each sends one request at a time, retries when it must, and remembers the answers.
+//! Simulated clients: each sends one request at a time, retries when needed, and records the responses for the checker.
 //!
-//! Owns sessions and retries. A retry uses the session of the first attempt; without a session, a request that may have
-//! been logged is not retried. Must never check an answer: the checker does that.
+//! A retry reuses the session of the first attempt. Without a session, a request that may have been logged is not
+//! retried.
 
 mod tracked_request;
 
@@ -41,7 +41,7 @@ pub(crate) const EPOCH: OwnerEpoch = FIRST_OWNER_EPOCH;
 /// A log size that is never reached.
 const SIZE_OF_NOBODY: u64 = 1 << 40;
 
-/// True if the checkpoint of this request must be refused because its size is too large.
+/// True if the checkpoint of this request must be rejected because its size is too large.
 pub(crate) fn asks_beyond(id: usize) -> bool {
     id.is_multiple_of(16)
 }
@@ -69,7 +69,7 @@ struct Client {
     sequences: BTreeMap<VaultRef, u64>,
 }
 
-/// What a token's answer belongs to.
+/// The recipient of a token's response.
 #[derive(Clone, Copy)]
 pub(crate) enum Waiter {
     Request {
@@ -79,7 +79,7 @@ pub(crate) enum Waiter {
     Setup {
         step: usize,
     },
-    /// A lease renewal, or a step of a hand-over, which looks at the replicas instead.
+    /// No recipient: a lease renewal, or a step of a vault move, which polls the replicas instead.
     Nobody,
 }
 
@@ -121,7 +121,7 @@ impl Clients {
         }
     }
 
-    /// A token for an answer to `waiter` from the node at a place.
+    /// A token for a response to `waiter` from the node at `place`.
     pub(crate) fn token(&mut self, place: usize, waiter: Waiter) -> Token {
         self.tokens_made += 1;
         let token = Token(self.tokens_made);
@@ -129,7 +129,7 @@ impl Clients {
         token
     }
 
-    /// Removes the tokens of a process that ended; none of them will be answered.
+    /// Removes the tokens of a crashed process; none of them will get a response.
     pub(crate) fn forget_node(&mut self, place: usize) -> Vec<Waiter> {
         let gone = self.tokens.extract_if(.., |_, (at, _)| *at == place);
         gone.map(|(_, (_, waiter))| waiter).collect()
@@ -194,7 +194,7 @@ impl World {
         let is_late = self.checker.is_ended(vault);
         let ending = (request.kind == RequestKind::End).then(|| self.ending(vault));
         let dedup = match contract {
-            // Recording the same signed checkpoint or ending the same vault again changes nothing.
+            // Recording a signed checkpoint and deleting a vault are idempotent.
             _ if request.kind == RequestKind::Checkpoint || ending.is_some() => Dedup::None,
             Contract::Plain => Dedup::None,
             Contract::Counted => Dedup::Sequence(last + 1),
@@ -226,7 +226,7 @@ impl World {
     }
 
     /// The next step of deleting a vault: purge if it is known to be deleted. The first vault is never deleted, and
-    /// gets purge requests that must be refused.
+    /// gets purge requests that must be rejected.
     fn ending(&mut self, vault: VaultRef) -> DeletionStep {
         let is_first = self.clients.vaults.first().is_some_and(|(_, first)| *first == vault);
         let ending = match is_first || self.checker.is_ended(vault) {
@@ -377,7 +377,7 @@ impl World {
         let is_purged = row.as_ref().is_ok_and(|row| row.status == VaultStatus::Purged);
         let tip = row.map_or(0, |row| row.log_size);
         let size = if asks_beyond(id) { SIZE_OF_NOBODY } else { 1 + id as u64 % tip.max(1) };
-        // A purged vault has no log to sign; any checkpoint of it must be refused.
+        // A purged vault has no log to sign; any checkpoint of it must be rejected.
         let root = match asks_beyond(id) || is_purged {
             true => Digest::ZERO,
             false => query::log_root(disk, vault, size).ok()?,
@@ -422,7 +422,7 @@ impl World {
         let wait_us = 5_000 + chance.below(100_000);
         let asked = &mut self.clients.requests[id];
         asked.node = node;
-        // Answers to earlier attempts are ignored from here on.
+        // Responses to earlier attempts are ignored from here on.
         asked.attempt += 1;
         let attempt = asked.attempt;
         self.after(wait_us, Event::Client(DueAttempt { request: id, attempt, is_timeout: false }));
@@ -459,13 +459,13 @@ impl World {
             }
             Some(Waiter::Nobody) => None,
             None => {
-                self.fail("answers", format!("{token:?} was answered twice"));
+                self.fail("correct responses", format!("{token:?} got two responses"));
                 None
             }
         }
     }
 
-    /// The core refused a request.
+    /// Handles a request that the core rejected.
     pub(crate) fn refused(&mut self, token: Token, refusal: Refusal) {
         let Some(id) = self.waiting(token) else { return };
         let mut hint = None;
@@ -500,7 +500,7 @@ impl World {
         let asked = &self.clients.requests[id];
         let outcome = self.checker.answered(asked, id, &result);
         self.require(outcome);
-        self.report(|| format!("request {id} is answered by node {place}: {result:?}"));
+        self.report(|| format!("request {id} got a response from node {place}: {result:?}"));
         let ending = self.clients.requests[id].ending;
         if let CommandResult::Write(WriteResult::Committed(_)) = &result {
             let operations = self.clients.requests[id].operations.iter();
@@ -529,7 +529,7 @@ impl World {
         self.end_request(id, state);
     }
 
-    /// The core answered a read.
+    /// Handles the core's response to a read.
     pub(crate) fn read_answered(&mut self, place: usize, answer: ReadAnswer) {
         match answer.result {
             Ok(_) if !self.confirm_read(place, answer.token) => {

@@ -1,7 +1,7 @@
-//! The whole cluster in one thread: nodes, network, clients, time, and the event queue.
+//! The discrete-event simulation of a whole cluster in one thread: nodes, network, clients, time and the event queue.
 //!
-//! Owns the order of events. Everything follows from the seed and the list of actions; must never read a real clock, or
-//! anything else that could differ between two runs.
+//! The order of events depends only on the seed and the action list. Nothing here may read a real clock, or anything
+//! else that could differ between runs.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ pub struct Options {
     pub events: u64,
     /// A deliberate bug.
     pub sabotage: Option<Sabotage>,
-    /// Check only the answers to clients and what replicas apply, not messages and disks.
+    /// Check only client responses and applied state, not messages and disks.
     pub is_blind: bool,
     /// Keep the last events as text.
     pub keeps_trace: bool,
@@ -75,13 +75,13 @@ impl Options {
 pub enum Sabotage {
     /// The host reports rows as durable before the sync.
     EarlyAcknowledgement,
-    /// Pings cross partitions, so the silence of a node wakes no quiesced replica.
+    /// Pings cross partitions, so an unreachable node wakes no quiesced replica.
     NoWakeOnSilence,
     /// The boot counter stays the same, so the restart of a node wakes no quiesced replica.
     NoWakeOnRestart,
     /// The host loses terms and votes in a crash, except what the log shows.
     LostHardState,
-    /// The host answers reads from its own rows without asking the core.
+    /// The host serves reads from its own rows without consulting the core.
     StaleRead,
     /// The host creates snapshots in which an entity has a wrong value, with matching digests.
     WrongSnapshotRow,
@@ -134,7 +134,8 @@ pub(crate) enum Event {
     Act(Action),
 }
 
-/// What a process does later. It is dropped with the process: another one may run at the place by then.
+/// Deferred work of a process. It is dropped if the process crashes, since another one may be running in the slot by
+/// then.
 pub(crate) enum Work {
     Tick,
     Step,
@@ -164,7 +165,7 @@ pub(crate) struct World {
     pub(crate) options: Options,
     pub(crate) swarm: Swarm,
     pub(crate) now: Micros,
-    /// By time; those of the same time in the order of scheduling.
+    /// Ordered by time, then by scheduling order.
     queue: BTreeMap<(Micros, u64), Event>,
     scheduled: u64,
     pub(crate) events: u64,
@@ -274,7 +275,7 @@ impl World {
     }
 
     fn step(&mut self) {
-        let ((at, _), event) = self.queue.pop_first().expect("there is always a next look");
+        let ((at, _), event) = self.queue.pop_first().expect("a poll is always scheduled");
         self.now = at;
         self.events += 1;
         self.print.number(at);
@@ -291,7 +292,7 @@ impl World {
         self.at(self.now + wait_us, event);
     }
 
-    /// Schedules work of the process at a place.
+    /// Schedules work of the process at `place`.
     pub(crate) fn work_after(&mut self, place: usize, wait_us: Micros, work: Work) {
         let boot = self.nodes[place].boot;
         self.after(wait_us, Event::Work { place, boot, work });

@@ -1,5 +1,5 @@
-//! The program: its output and exit codes.
-#![expect(clippy::disallowed_methods, reason = "a test of a program starts it and reads its files")]
+//! Tests for the `ledger-sim` binary: output and exit codes.
+#![expect(clippy::disallowed_methods, reason = "these tests run the binary and read its files")]
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -14,12 +14,12 @@ fn file(name: &str) -> PathBuf {
 }
 
 #[test]
-fn seeds_that_hold_end_with_0_and_counts() {
+fn passing_seeds_exit_0_with_counts() {
     let output = sim(&["--seeds", "2", "--events", "2000"]);
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(output.status.code(), Some(0), "{text}");
     assert!(text.contains("events/s") && text.contains("every invariant held"), "{text}");
-    assert!(text.contains("faults: ") && text.contains("answers checked"), "{text}");
+    assert!(text.contains("faults: ") && text.contains("responses checked"), "{text}");
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn seeds_are_counted_from_the_first_one() {
 }
 
 #[test]
-fn a_broken_invariant_ends_with_1_and_a_file_that_shows_it_again() {
+fn violation_exits_1_and_saves_a_replay() {
     let path = file("stale.jsonl");
     let path = path.to_str().expect("a plain path");
     let output =
@@ -53,13 +53,13 @@ fn a_broken_invariant_ends_with_1_and_a_file_that_shows_it_again() {
 }
 
 #[test]
-fn what_cannot_be_done_ends_with_2_and_a_reason() {
+fn usage_errors_exit_2_with_a_reason() {
     let bad = file("bad.jsonl");
     std::fs::write(&bad, "not a list").expect("a temporary file");
     let bad = bad.to_str().expect("a plain path").to_owned();
     let gone = file("gone.jsonl").to_str().expect("a plain path").to_owned();
     for (arguments, reason) in [
-        (vec!["--replay", gone.as_str()], "cannot read"),
+        (vec!["--replay", gone.as_str()], "failed to read"),
         (vec!["--replay", bad.as_str()], "line 1"),
         (vec!["--replay", bad.as_str(), "--seed", "3"], "cannot be used with"),
         (vec!["--sabotage", "sloth"], "early-acknowledgement"),

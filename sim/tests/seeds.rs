@@ -51,51 +51,51 @@ fn every_invariant_holds_over_many_seeds() {
         assert!(times > 20, "{} happened {times} times", fault.name());
     }
     assert!(counts.replicas_compared >= 6 * SEEDS, "every replica is compared in the end");
-    // Not invariants: a mix could stop drawing one of these, and every seed would still hold.
+    // Coverage checks, not invariants: if the mix stopped producing one of these, every seed would still pass.
     for (what, times, more_than) in [
-        ("clients get answers", counts.checked, 20_000),
-        ("some of them to reads", counts.reads, 8_000),
+        ("clients get responses", counts.checked, 20_000),
+        ("reads are checked", counts.reads, 8_000),
         ("leases serve reads", counts.lease_reads, 500),
         ("lease reads wait for apply", counts.lease_reads_waited, 5),
         ("reads renew leases", counts.lease_renewals, 100),
         ("checkpoints are compared", counts.checkpoints, 1_000),
         ("blocks are sealed", counts.blocks, 50_000),
         ("vaults are purged", counts.purges, 50),
-        ("and asked for", counts.reads_of_purged, 100),
-        ("answered requests are sent again", counts.repeats, 500),
+        ("purged vaults are read", counts.reads_of_purged, 100),
+        ("completed requests are resent", counts.repeats, 500),
         ("snapshots are installed", counts.snapshots_installed, 400),
-        ("installations are gone on with", counts.snapshots_resumed, 5),
+        ("installations are resumed", counts.snapshots_resumed, 5),
         ("snapshots fail", counts.snapshots_failed, 100),
         ("disks are lost", counts.reborn, 100),
         ("batches are torn", counts.torn_batches, 50),
-        ("vaults are computed again", counts.vaults_recomputed, 400),
-        ("living replicas move", counts.moved_alive, 50),
+        ("vaults are verified", counts.vaults_recomputed, 400),
+        ("live replicas move", counts.moved_alive, 50),
         ("members change", counts.changes_done, 300),
         ("any number of members change", counts.resized, 50),
-        ("newcomers are given up", counts.given_up, 5),
-        ("leaders are behind", counts.old_copies, 100),
+        ("joining replicas are abandoned", counts.given_up, 5),
+        ("leaders have stale metadata", counts.old_copies, 100),
         ("removed replicas are destroyed", counts.destroyed, 50),
-        ("destructions are gone on with", counts.destructions_resumed, 5),
+        ("destructions are resumed", counts.destructions_resumed, 5),
         ("shards come back to a node", counts.returned, 5),
-        ("shards sleep after a start", counts.shards_opened, 200),
+        ("shards hibernate after startup", counts.shards_opened, 200),
         ("replicas quiesce", counts.quiesced, 3_000),
-        ("and are checked", counts.polls_quiesced, 30_000),
+        ("quiesced replicas are checked", counts.polls_quiesced, 30_000),
         ("all nodes are ready", counts.polls_all_ready, 2_000),
         ("expired entities are removed", counts.expired, 100),
-        ("damage is found", counts.damage_found, 100),
+        ("corruption is detected", counts.damage_found, 100),
         ("replicas are repaired", counts.replicas_repaired, 50),
-        ("logs lose what they had", counts.logs_lost, 10),
+        ("logs lose entries", counts.logs_lost, 10),
         ("installations fail", counts.installs_failed, 10),
-        ("a copy is harmed while another one is not intact", counts.second_faults, 20),
-        ("nodes find their clocks wrong", counts.clocks_found_wrong, 50),
-        ("and leave the lead to others", counts.leads_given_up, 50),
+        ("disk faults overlap", counts.second_faults, 20),
+        ("clock skew is detected", counts.clocks_found_wrong, 50),
+        ("clock skew causes leadership transfers", counts.leads_given_up, 50),
     ] {
         assert!(times > more_than, "{what}: {times} times, more than {more_than} expected");
     }
 }
 
 #[test]
-fn a_seed_runs_the_same_twice_and_its_actions_alone_do_too() {
+fn runs_and_replays_are_deterministic() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in [3, 14, 159, 2_653_589] {
         let options = Options::new(seed, 6_000);
@@ -149,45 +149,45 @@ fn broken_lease_rules_are_found() {
 /// Actions that once violated an invariant. Whether they still reproduce the bug depends on random draws, so each bug
 /// also has a test next to its code.
 #[test]
-fn what_was_repaired_stays_repaired() {
+fn regression_replays_pass() {
     for text in [
         include_str!("../replays/stranger_of_an_earlier_term.jsonl"),
-        // A simulator bug: a process that had ended because of a damaged row answered once more.
+        // A simulator bug: a process that had stopped because of a corrupt row sent one more response.
         include_str!("../replays/reads_behind_a_damaged_row.jsonl"),
-        // A bug in the check: acknowledgements sent after their term had ended were reported as false.
+        // A checker bug: acknowledgements sent after their term had ended were reported as violations.
         include_str!("../replays/late_acknowledgement_of_an_ended_term.jsonl"),
         include_str!("../replays/acknowledgement_of_entries_that_one_sync_replaced.jsonl"),
         // A leader's log exceeded its cap for a second, when the quorum came back and everything was applied at once.
         include_str!("../replays/burst_when_a_quorum_returns.jsonl"),
         // A node that did not know its shards yet agreed with itself on the time.
         include_str!("../replays/wrong_clock_after_a_restart.jsonl"),
-        // A member acknowledged a snapshot of what it had acknowledged before, and raft sent it nothing more.
+        // A member acknowledged a snapshot of entries that it had already acknowledged, and Raft sent it nothing more.
         include_str!("../replays/snapshot_of_known_entries.jsonl"),
-        // A node that lost its disk twice counted three times when a majority set the time.
+        // A node that lost its disk twice was counted three times in the clock majority.
         include_str!("../replays/one_wrong_clock_under_three_numbers.jsonl"),
-        // A damaged replica failed at one of the last entries that it was to apply before its repair.
+        // A corrupt replica failed on one of the last entries that it had to apply before its repair.
         include_str!("../replays/failure_before_a_repair.jsonl"),
-        // A member that had lost entries and was in a later term never answered its leader, and stayed behind.
+        // A member that had lost entries and was in a later term never responded to its leader, and never caught up.
         include_str!("../replays/heartbeat_of_an_earlier_term.jsonl"),
         // A snapshot was fetched twice, and the second time deleted the files that were being installed.
         include_str!("../replays/files_of_a_repair_and_of_a_snapshot.jsonl"),
-        // A leader that was to leave gave the lead to a damaged replica before it knew of the damage, and got it back.
+        // A leaving leader transferred leadership to a replica not yet known to be corrupt, and got it back.
         include_str!("../replays/damaged_replica_and_a_leader_that_leaves.jsonl"),
-        // A new node took the middle one of three different clocks for what a majority agrees on.
+        // A new node mistook the median of three different clocks for a majority agreement.
         include_str!("../replays/clock_in_the_middle_of_three.jsonl"),
-        // The log of a shard was damaged before anybody was elected, and no second copy of its term existed yet.
+        // A log was corrupted before the first election, when no second copy of its term existed yet.
         include_str!("../replays/log_damaged_before_the_first_election.jsonl"),
-        // A log without entries never got its damaged hard state anew, and a move to its shard waited for ever.
+        // The corrupt hard state of an empty log was never rewritten, which blocked a vault move to its shard forever.
         include_str!("../replays/damaged_bounds_of_an_idle_log.jsonl"),
-        // A bug in the check: a shard repaired with an older state names a vault that it is about to release again.
+        // A checker bug: a shard repaired with an older state lists a vault that it is about to release again.
         include_str!("../replays/older_state_of_a_shard_that_gave_a_vault_away.jsonl"),
         // A replica without state and with a part of its log voted as if its log were empty: a committed entry was lost.
         include_str!("../replays/vote_without_state_and_log.jsonl"),
-        // A simulator bug: an installation chose its vaults again in its last step, and one of them had lost its rows.
+        // A simulator bug: an installation replanned its vaults in its last step, and one of them had lost its rows.
         include_str!("../replays/vault_whose_owner_left_during_an_installation.jsonl"),
-        // A simulator bug: nobody deleted a vault's rows on a node that its next shard had left, and they were damaged.
+        // A simulator bug: a vault's corrupt rows were never deleted from a node that its next shard had left.
         include_str!("../replays/damaged_rows_that_a_vault_left_behind.jsonl"),
-        // A simulator bug: a damaged row was lost in a crash, and its replica was repaired for ever.
+        // A simulator bug: a corrupt row was lost in a crash, and its replica's repair never finished.
         include_str!("../replays/damaged_row_that_a_crash_removed.jsonl"),
         // A simulator bug: a shard was repaired with a state from before an adoption, and could not apply that again.
         include_str!("../replays/adoption_after_a_repair_with_an_older_state.jsonl"),
@@ -212,7 +212,7 @@ fn broken_wake_rules_are_found() {
 fn every_sabotage_is_found_and_its_short_list_still_fails() {
     for &sabotage in Sabotage::value_variants() {
         let name = sabotage.name();
-        // In blind mode, only clients' answers and what replicas apply reveal it.
+        // In blind mode, only client responses and applied state reveal it.
         for is_blind in [false, true] {
             let (options, outcome) = find(sabotage, is_blind);
             let found = outcome.violation.clone().expect("just found");
@@ -236,7 +236,7 @@ fn every_sabotage_is_found_and_its_short_list_still_fails() {
 }
 
 #[test]
-fn texts_that_are_no_list_of_actions_are_refused() {
+fn replay_rejects_invalid_action_files() {
     let options = Options::new(1, 10);
     let outcome = run(&options, None);
     let good = replay::write(&options, &outcome.actions);
@@ -250,15 +250,15 @@ fn texts_that_are_no_list_of_actions_are_refused() {
         )
     };
     for (text, expected) in [
-        (String::new(), "it is empty"),
-        ("\n \n".to_owned(), "it is empty"),
+        (String::new(), "the file is empty"),
+        ("\n \n".to_owned(), "the file is empty"),
         ("seed 7".to_owned(), "line 1:"),
-        (header.replace("\"version\":1", "\"version\":2"), "its version is 2"),
-        (header.replace("null", "\"sloth\""), "there is no sabotage \"sloth\""),
+        (header.replace("\"version\":1", "\"version\":2"), "unsupported format version 2"),
+        (header.replace("null", "\"sloth\""), "unknown sabotage \"sloth\""),
         (format!("{header}\n{heal}\nxyz"), "line 3:"),
         (format!("{header}\n{{\"at_us\":5}}"), "line 2:"),
         (format!("{header}\n{heal}\n{heal}"), "line 2: only the last"),
-        (format!("{header}\n{}\n{}", fault(9), fault(8)), "line 3 is earlier"),
+        (format!("{header}\n{}\n{}", fault(9), fault(8)), "line 3: timestamp is earlier"),
         (format!("{header}\n{}", fault(9).replace("crash", "quake")), "line 2:"),
     ] {
         let refused = replay::read(&text).expect_err("it is refused").to_string();

@@ -395,7 +395,7 @@ fn recover(parts: &WorkerParts, recovery: QuorumRecovery) {
             parts.snapshots.forget(shard).iter().for_each(|path| remove(path));
             // No peer is left to repair it. It continues without the corrupt data, which the next read detects again.
             parts.damages.forget(shard);
-            warn!(shard = shard.0, "shard lost its quorum; continuing with the local replica as sole voter");
+            warn!(shard = shard.0, "shard lost a majority of voters; local replica is now the sole voter");
         }
         Ok(false) => {}
         Err(RecoveryError::Store(error)) => parts.fatal.end(&error.to_string()),

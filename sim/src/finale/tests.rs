@@ -1,4 +1,4 @@
-//! The final checks find replicas that are wrong.
+//! Tests that the final checks detect incorrect replicas.
 
 use ledger_proof::{Record, hash};
 use ledger_shard_core::apply::RecordedCheckpoint;
@@ -42,7 +42,7 @@ fn with_another_row(
     (found.invariant, found.detail)
 }
 
-/// A vault of the shard, and one of its rows in a family.
+/// A vault of the shard, and one of its rows in a column family.
 fn vault_and_row(world: &World, family: Family) -> (VaultRef, Vec<u8>, Vec<u8>) {
     let disk = &world.nodes[world.leader_place(SHARD).expect("it has a leader")].disk;
     let vault = owned_vaults(disk, SHARD).expect("rows can be read")[0];
@@ -52,30 +52,30 @@ fn vault_and_row(world: &World, family: Family) -> (VaultRef, Vec<u8>, Vec<u8>) 
 }
 
 #[test]
-fn replicas_that_differ_are_found() {
+fn diverged_replica_is_detected() {
     let mut world = World::ended(SEED);
     let (_, key, value) = vault_and_row(&world, Family::History);
     let found = with_another_row(&mut world, false, (Family::History, &key), None);
-    assert_eq!(found.0, "same rows", "{found:?}");
-    // Nobody can tell whether the record of another key is right, only that other replicas do not have it.
+    assert_eq!(found.0, "identical replicas", "{found:?}");
+    // A history record can only be checked by comparison with the other replicas.
     let mut other = value;
     other[1..9].copy_from_slice(&0u64.to_be_bytes());
     let found = with_another_row(&mut world, false, (Family::History, &key), Some(other));
-    assert_eq!(found.0, "same rows", "{found:?}");
+    assert_eq!(found.0, "identical replicas", "{found:?}");
     let (_, key, _) = vault_and_row(&world, Family::Sessions);
     let mut client = key[..16].to_vec();
     client.extend_from_slice(b"\x02nobody");
     let found = with_another_row(&mut world, false, (Family::Sessions, &client), Some(vec![1]));
-    assert_eq!(found.0, "same rows", "{found:?}");
+    assert_eq!(found.0, "identical replicas", "{found:?}");
     // In blind mode nothing is recomputed, but blocks are still compared.
     world.options.is_blind = true;
     let (_, key, _) = vault_and_row(&world, Family::Blocks);
     let found = with_another_row(&mut world, false, (Family::Blocks, &key), None);
-    assert_eq!(found.0, "same rows", "{found:?}");
+    assert_eq!(found.0, "identical replicas", "{found:?}");
 }
 
 #[test]
-fn replicas_that_are_all_wrong_are_found() {
+fn identically_wrong_replicas_are_detected() {
     let mut world = World::ended(SEED);
     let (vault, ..) = vault_and_row(&world, Family::Latest);
     let (name, ..) = world.checker.entities(vault)[0];
@@ -83,8 +83,8 @@ fn replicas_that_are_all_wrong_are_found() {
     let place = world.leader_place(SHARD).expect("it has a leader");
     let row = world.nodes[place].disk.get(Family::Latest, &key).expect("it is not damaged");
     let row = row.expect("what the model has is there");
-    let (record, value) = split_latest(&row).expect("it is in its format");
-    let mut record = Record::decode(record).expect("it is in its format");
+    let (record, value) = split_latest(&row).expect("it is well-formed");
+    let mut record = Record::decode(record).expect("it is well-formed");
     let value = [value, b"!"].concat();
     record.value_hash = hash::plain(&value);
     let other = [&record.encode()[..], &value].concat();
@@ -106,7 +106,7 @@ fn replicas_that_are_all_wrong_are_found() {
 }
 
 #[test]
-fn a_vault_that_is_missing_or_ends_elsewhere_is_found() {
+fn missing_vault_or_wrong_tip_is_detected() {
     let mut world = World::ended(SEED);
     world.options.is_blind = true;
     let (vault, ..) = vault_and_row(&world, Family::Latest);
@@ -132,7 +132,7 @@ fn a_vault_that_is_missing_or_ends_elsewhere_is_found() {
 }
 
 #[test]
-fn a_shard_that_does_not_work_in_time_is_found() {
+fn recovery_timeout_is_detected() {
     let mut world = World::ended(SEED);
     let since = world.now;
     let place = *world.plans[NUMBER].members.keys().next().expect("it has members");
@@ -144,14 +144,14 @@ fn a_shard_that_does_not_work_in_time_is_found() {
     world.now += 1;
     world.check_recovery(since);
     let found = world.violation.take().expect("too late is found");
-    assert_eq!(found.invariant, "works again", "{found}");
+    assert_eq!(found.invariant, "cluster recovers", "{found}");
     world.nodes[place].process = process;
     world.check_recovery(since);
-    assert_eq!(world.violation, None, "running again it is as it must be");
+    assert_eq!(world.violation, None, "the check passes once the process is back");
 }
 
 #[test]
-fn a_recorded_checkpoint_over_another_log_is_found() {
+fn checkpoint_of_different_log_is_detected() {
     let mut world = World::ended(SEED);
     let place = world.leader_place(SHARD).expect("it has a leader");
     let disk = &world.nodes[place].disk;

@@ -1,6 +1,4 @@
-//! What a replica of `_system` says about vaults that move.
-//!
-//! Owns how its entities are read. Must never change one: only commands in the log do.
+//! Read-only access to the vault move metadata in a replica of `_system`.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +18,7 @@ use crate::world::World;
 /// The moves in progress and the owners of vaults, as one replica has them.
 #[derive(Clone, Default)]
 pub(super) struct Directory {
-    /// The last block of `_system` there.
+    /// The height of `_system` on that replica.
     pub(super) height: u64,
     pub(super) hand_overs: Vec<HandOverEntity>,
     pub(super) relocations: Vec<RelocationEntity>,
@@ -77,12 +75,12 @@ impl EntityView for StoredEntities<'_> {
 fn read_fault(error: QueryError) -> ReadFault {
     match error {
         QueryError::Fault(fault) => fault,
-        _ => ReadFault::Corrupt { what: "the directory here has no state" },
+        _ => ReadFault::Corrupt { what: "the local replica of _system has no state" },
     }
 }
 
 impl World {
-    /// What the replica of `_system` at a place says. It may be behind.
+    /// The metadata in the replica of `_system` at `place`. It may be stale.
     pub(super) fn directory_at(&self, place: usize) -> Result<Directory, QueryError> {
         let disk = &self.nodes[place].disk;
         let is_partial = self.is_installing(place, ShardId::SYSTEM)

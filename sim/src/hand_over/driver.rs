@@ -1,8 +1,8 @@
-//! The steps of a hand-over, taken by each node that leads `_system`, or believes to.
+//! The ownership transfer driver, run by each node that believes it leads `_system`.
 //!
-//! Owns the same order as `src/cluster/hand_over/drive.rs`: release, confirm, decide, adopt, end. A driver starts from the
-//! records in its node's replica, which may be behind, and its process may crash after any step. Must never let a shard
-//! adopt a vault that `_system` has not given to it.
+//! Follows the same order as `src/cluster/hand_over/drive.rs`: release, confirm, decide, adopt, end. A driver starts
+//! from the records in its node's replica, which may be stale, and its process may crash after any step. A shard adopts
+//! a vault only after `_system` has assigned it.
 
 use std::collections::BTreeMap;
 
@@ -23,23 +23,23 @@ use crate::clock::Micros;
 use crate::disk::{DAMAGE, Disk};
 use crate::world::{Phase, Sabotage, World};
 
-/// Time after which the source keeps vaults that are not confirmed everywhere.
+/// Timeout for confirmation by all nodes, after which the source keeps its vaults.
 const CONFIRM_US: Micros = 3_000_000;
-/// How often, per million, the driver's process crashes after a step.
+/// Probability, per million, that the driver's process crashes after a step.
 const CRASHES: u64 = 20_000;
 
-/// What a driver remembers of a hand-over. The next one begins anew.
+/// A driver's in-memory state for one transfer. Its successor starts from scratch.
 pub(super) struct Task {
     since: Micros,
     /// The target's last committed entry when the task began. A node applies it before it confirms.
     target_index: u64,
-    /// By place.
+    /// Confirmations by slot.
     confirmed: BTreeMap<usize, Confirmation>,
 }
 
-/// What a node has shown of released vaults.
+/// A node's report of its released vaults.
 struct Confirmation {
-    /// The process that showed it.
+    /// Boot number of the reporting process.
     boot: u64,
     /// One for each vault of the record.
     tips: Vec<ReleasedTip>,
@@ -50,7 +50,7 @@ struct Confirmation {
 type Decision = Option<Vec<ReleasedTip>>;
 
 impl World {
-    /// Takes the next step of every move that is recorded at a place, if the node there leads `_system`.
+    /// Takes the next step of every move that is recorded at `place`, if the node there leads `_system`.
     pub(super) fn drive_from(&mut self, place: usize) {
         let Some(directory) = self.led_directory(place) else {
             return self.hand_overs.tasks.retain(|(at, _), _| *at != place);
@@ -78,7 +78,7 @@ impl World {
         }
     }
 
-    /// What a node reads that leads `_system`; `None` if it does not lead, or cannot read that.
+    /// The metadata on a node that leads `_system`; `None` if it does not lead, or cannot read it.
     fn led_directory(&mut self, place: usize) -> Option<Directory> {
         let node = &self.nodes[place];
         let seen = node.seen(ShardId::SYSTEM).filter(|_| node.pauses == 0)?;
@@ -108,7 +108,7 @@ impl World {
         self.propose_at(place, ShardId::SYSTEM, encoded_system(command));
     }
 
-    /// Has the vaults released and confirmed, and `_system` decide who gets them.
+    /// Releases the vaults, collects confirmations, and proposes the ownership decision to `_system`.
     fn decide(&mut self, place: usize, record: &HandOverEntity) {
         let HandOverEntity { id, source, target, .. } = *record;
         let task = self.hand_overs.tasks.remove(&(place, id));
@@ -123,8 +123,8 @@ impl World {
                 self.hand_overs.releasing.insert(id);
                 self.release(record, &mut task)
             }
-            // A late command began it while members changed, of which `_system` does not know here, or while a copy is
-            // damaged.
+            // Abort: a delayed command began the transfer during a membership change, which the simulated `_system`
+            // does not see, or while a replica is corrupt.
             false => Some(None),
         };
         self.hand_overs.tasks.insert((place, id), task);
@@ -134,7 +134,7 @@ impl World {
         }
     }
 
-    /// Has the vaults released, and asks every node for what it has of them. `None`: there is nothing to decide yet.
+    /// Releases the vaults and collects every node's confirmation. Returns `None` if there is nothing to decide yet.
     fn release(&mut self, record: &HandOverEntity, task: &mut Task) -> Option<Decision> {
         for &MovingVault { vault, owner_epoch } in &record.vaults {
             let body = ReleaseVault.encode();
@@ -155,7 +155,7 @@ impl World {
             || (is_early && !durable.is_empty());
         if is_confirmed && durable.values().any(|other| Some(*other) != tips) {
             let detail = format!("replicas have different states of {:?}", record.vaults);
-            self.fail("released alike", detail);
+            self.fail("identical released state", detail);
             return None;
         }
         let is_late = self.now > task.since + CONFIRM_US;
@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// A node shows what it has at one look, and that this is durable at the next.
+    /// A node reports its tips at one poll, and confirms their durability at the next.
     fn confirm(&mut self, place: usize, record: &HandOverEntity, task: &mut Task) {
         let node = &mut self.nodes[place];
         let boot = node.boot;
@@ -186,7 +186,7 @@ impl World {
         task.confirmed.insert(place, Confirmation { boot, tips, is_durable });
     }
 
-    /// Has the next owner adopt the vaults, and ends the hand-over once most of its replicas have done so.
+    /// Has the next owner adopt the vaults, and ends the transfer once a quorum of its replicas has done so.
     fn adopt(&mut self, place: usize, record: &HandOverEntity) {
         if self.is_adopted(record) {
             let end = EndHandOver { source: record.source, id: record.id };
@@ -222,7 +222,7 @@ impl World {
     }
 }
 
-/// The tip of a vault that is released on a disk as the record says.
+/// The tip of a vault on a disk, if it was released as the record specifies.
 fn released_tip(disk: &Disk, source: ShardId, moving: &MovingVault) -> Option<ReleasedTip> {
     let row = query::stored_row(disk, moving.vault).ok()?;
     let is_it = row.is_released && (row.owner, row.owner_epoch) == (source, moving.owner_epoch);

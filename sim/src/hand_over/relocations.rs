@@ -1,9 +1,8 @@
-//! Moves to shards on other nodes, by way of a transit shard that `_system` creates for each.
+//! Relocations: vault moves to shards on other nodes, through a transit shard that `_system` creates for each.
 //!
-//! Owns what follows from a relocation's record: the next command, as `src/cluster/relocations.rs` chooses it, and the
-//! transit shard itself, which follows its neighbor as the planner has it do. In this simulator `_system` does not know the
-//! members of shards, only which shards are on the same nodes; so must never let a command through before the members are
-//! where it says.
+//! Derives the next command from a relocation's record, like `src/cluster/relocations.rs`, and colocates the transit
+//! shard with its neighbor, like the planner. The simulated `_system` knows only which shards are colocated, not their
+//! members, so a command is held back until the actual members match.
 
 use ledger_proof::system_entity::{ShardEntity, shard_key};
 use ledger_shard_core::command::system::relocation::{RelocationEntity, RelocationStep};
@@ -21,8 +20,7 @@ use crate::members::ShardPlan;
 use crate::world::World;
 
 impl World {
-    /// The command that a relocation needs next, according to a node's replica of `_system`. `None` while replicas are on
-    /// their way.
+    /// The next command of a relocation, according to a node's replica of `_system`. `None` while replicas are moving.
     pub(super) fn next_command(
         &self,
         place: usize,
@@ -40,7 +38,7 @@ impl World {
         }
     }
 
-    /// Names the nodes of the neighbor for the replicas of a transit shard, and then reports that they are there.
+    /// Assigns a transit shard's replicas to its neighbor's nodes, and then reports that they have arrived.
     fn placement(
         &self,
         entities: &StoredEntities<'_>,
@@ -61,8 +59,8 @@ impl World {
         Some(SystemCommand::ChangeReplicas(ChangeReplicas { shard, epoch, add, remove }))
     }
 
-    /// True if a row is of a released vault whose owner has no replica at this place. Production deletes such a vault after
-    /// ten minutes; until then nobody would repair it.
+    /// True if a row belongs to a released vault whose owner has no replica at `place`. Production deletes such a vault
+    /// after ten minutes, and nothing repairs it until then.
     pub(crate) fn is_left_behind(&self, place: usize, family: Family, key: &[u8]) -> bool {
         let vault = match family {
             Family::Meta | Family::Raft => None,
@@ -89,7 +87,7 @@ impl World {
         self.remove_transit();
     }
 
-    /// An operator removes the learners of these shards: no other shard has a replica beside them.
+    /// Removes the learners of these shards, as an operator would, since no other shard is colocated with them.
     fn remove_learners(&mut self, shards: [ShardId; 2]) {
         for number in 0..self.plans.len() {
             let plan = &self.plans[number];
@@ -108,8 +106,7 @@ impl World {
         }
     }
 
-    /// Takes the replicas of a transit shard to the nodes of the source, and once they have all vaults to those of the
-    /// target.
+    /// Moves the replicas of a transit shard to the source's nodes, and once they have all vaults, to the target's.
     fn place_transit(&mut self, number: usize, relocation: &RelocationEntity) {
         let transit = relocation.transit;
         let has_vault = |shard: ShardId| {
@@ -123,7 +120,7 @@ impl World {
         let (plan, Some(beside)) = (&self.plans[number], self.plan_of(neighbor)) else { return };
         let is_beside = plan.members.keys().eq(beside.members.keys());
         let are_whole = self.is_whole(plan) && self.is_whole(beside) && beside.learner.is_none();
-        // A node that is refused for its damage cannot be replaced while any shard exchanges its members.
+        // A node that fails because of corruption cannot be replaced during any shard's membership change.
         let mut places = 0..self.nodes.len();
         let is_sound = places.all(|place| !self.nodes[place].is_lost && !self.is_doomed(place));
         // A replica that is removed before it has adopted the vaults would leave their rows behind.
@@ -134,7 +131,7 @@ impl World {
         }
     }
 
-    /// True if every replica of a transit shard has made the vaults its own.
+    /// True if every replica of a transit shard has adopted the vaults.
     fn has_adopted(&self, plan: &ShardPlan, relocation: &RelocationEntity) -> bool {
         plan.members.keys().all(|&place| {
             let disk = &self.nodes[place].disk;

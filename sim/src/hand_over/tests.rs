@@ -1,4 +1,4 @@
-//! Tests of what must hold for owners, and of whole moves.
+//! Tests for the ownership invariants, and for complete vault moves.
 
 use ledger_shard_core::entry::{EntryBuilder, EntryKind};
 use ledger_types::ReplicaId;
@@ -10,7 +10,8 @@ fn hand_overs() -> HandOvers {
     HandOvers::new(1, true, &mut Swarm::draw(1))
 }
 
-/// The name of the first rule that these lines break: shard, epoch, and whether the shard owns the vault then.
+/// The first invariant that these owned table entries violate. Each is a shard, an epoch, and whether the shard owns
+/// the vault.
 fn broken(owners: &[(u64, u64)], lines: &[(u64, u64, bool)]) -> &'static str {
     let (vault, mut hand_overs) = (VaultRef::new(1, 0), hand_overs());
     for &(shard, epoch) in owners {
@@ -27,20 +28,20 @@ fn broken(owners: &[(u64, u64)], lines: &[(u64, u64, bool)]) -> &'static str {
 }
 
 #[test]
-fn a_vault_has_one_owner_at_any_time_and_system_chooses_it() {
+fn ownership_is_exclusive_and_assigned_by_system() {
     let chosen = [(1, 1), (2, 2)];
-    // The last line is that of a replica which is behind.
+    // The last entry comes from a lagging replica.
     let moved = [(1, 1, true), (1, 2, false), (2, 2, true), (1, 1, true)];
     assert_eq!(broken(&chosen, &moved), "");
     assert_eq!(broken(&chosen, &[(1, 1, true), (2, 2, true)]), "one owner at a time");
-    assert_eq!(broken(&chosen, &[(1, 1, true), (1, 2, false), (1, 2, true)]), "owners are chosen");
+    assert_eq!(broken(&chosen, &[(1, 1, true), (1, 2, false), (1, 2, true)]), "owners are assigned");
     let both = [(1, 1), (1, 2), (2, 2)];
     let taken = [(1, 1, true), (1, 2, true), (2, 2, true)];
-    assert_eq!(broken(&both, &taken), "one owner an epoch");
+    assert_eq!(broken(&both, &taken), "one owner per epoch");
 }
 
 #[test]
-fn system_knows_where_every_vault_begins_and_every_move_ends() {
+fn system_records_initial_owners_and_all_moves_finish() {
     let mut moves = 0;
     for seed in 1..=3 {
         let mut options = Options::new(seed, 10_000);
@@ -59,7 +60,7 @@ fn system_knows_where_every_vault_begins_and_every_move_ends() {
 }
 
 #[test]
-fn only_an_adoption_that_was_applied_before_may_miss_its_vault() {
+fn only_reapplied_adoption_may_miss_its_vault() {
     let entry = |index, kind: CommandKind| {
         let mut builder = EntryBuilder::new(ReplicaId(1), 0);
         builder.push(&encoded(VaultRef::new(1, 0), OwnerEpoch(2), kind, &[]));

@@ -1,8 +1,8 @@
-//! Checks clients' answers against the chains.
+//! Checks client responses against a model of each vault's chain, which establishes per-vault linearizability.
 //!
-//! Owns a model of every vault: its blocks by height, and every key's values by height. A vault's blocks are one order,
-//! so an answer is correct if it matches that order and is not older than what anybody knew when the request was made:
-//! that is linearizability, vault by vault.
+//! The model holds every vault's blocks and every key's values by height. The blocks define a total order, so a
+//! response is correct if it matches that order and is not older than anything that a client had seen when the request
+//! began.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +61,7 @@ impl Chain {
         Some((*height, value.as_deref()?))
     }
 
-    /// True if a key was as a refusal describes it, at some height from `floor` on.
+    /// True if a key had the state that a condition failure reports, at some height from `floor` on.
     fn was(&self, failure: &ConditionFailure, floor: u64) -> bool {
         let reported = failure.current_version.zip(failure.current_value.as_deref());
         let values = self.keys.get(&failure.key).map_or(&[][..], Vec::as_slice);
@@ -172,7 +172,7 @@ impl Checker {
         self.chains.get(&vault).is_some_and(|chain| chain.end.is_purged)
     }
 
-    /// Checks an answer about a vault's deletion: each step was requested, and none is ever undone.
+    /// Checks a response about a vault's deletion: each step was requested, and none is ever undone.
     fn note_deletion(
         &mut self,
         asked: &TrackedRequest,
@@ -239,16 +239,16 @@ impl Checker {
             Some(known) if *known == here => return Ok(()),
             Some(known) => {
                 let detail = format!("vault {vault}, height {height}: {known:?} and {here:?}");
-                return Err(("one block a height", detail));
+                return Err(("one block per height", detail));
             }
             None if chain.end.is_deleted => {
-                let detail = format!("vault {vault} has block {height} after its end");
-                return Err(("nothing after the end", detail));
+                let detail = format!("vault {vault} has block {height} after its deletion");
+                return Err(("no blocks after deletion", detail));
             }
             None if height as usize == chain.blocks.len() => chain.blocks.push(here),
             None => {
-                let detail = format!("vault {vault} has block {height} before others");
-                return Err(("one block a height", detail));
+                let detail = format!("vault {vault} has block {height} after a gap");
+                return Err(("one block per height", detail));
             }
         }
         if height == 0 || vault == VaultRef::SYSTEM {
@@ -270,8 +270,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks a write's answer: the result is in the chain where the answer says, and not before what was known when
-    /// the request was made.
+    /// Checks a write's response: the transaction is at the reported position in the chain, and after everything that
+    /// was known when the request began.
     pub(crate) fn answered(
         &mut self,
         asked: &TrackedRequest,
@@ -279,7 +279,7 @@ impl Checker {
         result: &CommandResult,
     ) -> CheckResult {
         let (vault, is_checkpoint) = (asked.vault, asked.kind == RequestKind::Checkpoint);
-        let wrong = |detail: String| Err(("answers", format!("request {id}: {detail}")));
+        let wrong = |detail: String| Err(("correct responses", format!("request {id}: {detail}")));
         let known = match result {
             CommandResult::VaultDeleted
             | CommandResult::VaultPurged
@@ -290,7 +290,7 @@ impl Checker {
                 };
             }
             _ if asked.is_late => {
-                return wrong(format!("reported {result:?} after the vault's end"));
+                return wrong(format!("reported {result:?} after the vault was deleted"));
             }
             CommandResult::Write(WriteResult::Committed(committed)) => {
                 let place = (committed.height, committed.tx_index);
@@ -298,20 +298,20 @@ impl Checker {
                     return wrong(format!("reported {place:?}, but is at {:?}", asked.placed));
                 }
                 if committed.height <= asked.floor {
-                    return wrong(format!("at {}, known {}", committed.height, asked.floor));
+                    return wrong(format!("committed at height {}, but {} was already known", committed.height, asked.floor));
                 }
                 committed.height
             }
             CommandResult::Write(WriteResult::SequenceDuplicate { .. }) => match asked.placed {
                 Some((height, _)) => height,
-                None => return wrong("reported a duplicate that is nowhere".to_owned()),
+                None => return wrong("reported a duplicate that is not in the chain".to_owned()),
             },
             CommandResult::Write(WriteResult::ConditionFailed(failure)) => {
                 let chain = self.chains.entry(vault).or_default();
                 return match asked.placed {
-                    Some(place) => wrong(format!("refused, but is at {place:?}")),
+                    Some(place) => wrong(format!("rejected, but is at {place:?}")),
                     None if chain.was(failure, asked.floor) => Ok(()),
-                    None => wrong(format!("refused after {}: {failure:?}", asked.floor)),
+                    None => wrong(format!("rejected with a state not seen since height {}: {failure:?}", asked.floor)),
                 };
             }
             CommandResult::System(SystemResult::NamespaceCreated { namespace, .. }) => {
@@ -355,7 +355,7 @@ impl Checker {
         let found = found.map(|(height, value)| (*height, value.as_slice()));
         if expected != found {
             let detail = format!("{key} of {vault} at {height}: {found:?}, not {expected:?}");
-            return Err(("right reads", detail));
+            return Err(("correct reads", detail));
         }
         chain.known = chain.known.max(height);
         Ok(())
@@ -370,7 +370,7 @@ fn apply_transaction(
 ) -> Result<(), String> {
     let number = transaction.actor.strip_prefix("request").and_then(|number| number.parse().ok());
     let asked = number.and_then(|number: usize| requests.get_mut(number));
-    let asked = asked.ok_or_else(|| format!("a transaction of {:?}", transaction.actor))?;
+    let asked = asked.ok_or_else(|| format!("transaction from unknown actor {:?}", transaction.actor))?;
     if let Some(before) = asked.placed {
         return Err(format!("{} is at {before:?} and at {place:?}", transaction.actor));
     }
@@ -379,18 +379,18 @@ fn apply_transaction(
     }
     asked.placed = Some(place);
     if transaction.operations.len() != asked.operations.len() {
-        return Err(format!("{} has other operations", transaction.actor));
+        return Err(format!("{} has different operations", transaction.actor));
     }
     for (applied, wanted) in transaction.operations.iter().zip(&asked.operations) {
         let AppliedOperation::State { operation, outcome } = applied else {
-            return Err("nobody recovers here".to_owned());
+            return Err("unexpected recovery operation".to_owned());
         };
         if operation != wanted {
-            return Err(format!("{} has other operations", transaction.actor));
+            return Err(format!("{} has different operations", transaction.actor));
         }
         let expected = chain.execute((place.0, now_s), operation)?;
         if expected != *outcome {
-            return Err(format!("{operation:?} ended {outcome:?}, not {expected:?}"));
+            return Err(format!("{operation:?} returned {outcome:?}, expected {expected:?}"));
         }
     }
     Ok(())

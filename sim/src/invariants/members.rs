@@ -1,6 +1,5 @@
-//! What must hold for the members of a shard from one configuration to the next.
-//!
-//! Owns the newest configuration of a shard and the replicas that left. Must never depend on how members are chosen.
+//! Invariants of Raft membership changes, from one configuration to the next. They are independent of how members are
+//! chosen.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +8,7 @@ use ledger_types::ShardId;
 
 use super::CheckResult;
 
-/// The newest committed configuration of a shard, and who left before it.
+/// The newest committed configuration of a shard, and the replicas that were removed before it.
 #[derive(Default)]
 pub(super) struct MemberHistory {
     index: u64,
@@ -18,7 +17,7 @@ pub(super) struct MemberHistory {
 }
 
 impl MemberHistory {
-    /// Checks a committed change of members, the first time that a replica takes it over.
+    /// Checks a committed membership change, the first time that any replica applies it.
     pub(super) fn changed(&mut self, shard: ShardId, update: &MembershipUpdate) -> CheckResult {
         if update.index <= self.index {
             return Ok(());
@@ -29,12 +28,12 @@ impl MemberHistory {
         let members = members_of(next);
         if let Some(back) = members.intersection(&self.left).next() {
             let detail = format!("shard {shard}: replica {back} is in {next:?}");
-            return Err(("who leaves never comes back", detail));
+            return Err(("removed replicas never rejoin", detail));
         }
         self.left.extend(members_of(&before).difference(&members));
         if next.epoch < before.epoch {
             let detail = format!("shard {shard}: {before:?}, then {next:?}");
-            return Err(("epochs of members rise", detail));
+            return Err(("monotonic membership epoch", detail));
         }
         let voters = |conf: &ConfState| [conf.voters.clone(), conf.voters_outgoing.clone()];
         let sets = voters(&before);
@@ -43,7 +42,7 @@ impl MemberHistory {
             return Ok(());
         }
         let detail = format!("shard {shard}: {before:?}, then {next:?}");
-        Err(("majorities share a voter", detail))
+        Err(("quorums intersect", detail))
     }
 }
 
@@ -52,8 +51,8 @@ fn members_of(conf: &ConfState) -> BTreeSet<u64> {
     lists.into_iter().flatten().copied().collect()
 }
 
-/// True if each majority of one set has a voter in each majority of the other. In a joint configuration nothing is decided
-/// without a majority of either half, so one such pair of halves is enough.
+/// True if every quorum of one set intersects every quorum of the other. A joint configuration needs a quorum of both
+/// halves, so one such pair of halves is enough.
 fn always_share(one: &[u64], other: &[u64]) -> bool {
     let all: BTreeSet<u64> = one.iter().chain(other).copied().collect();
     let majority = |set: &[u64]| set.len() / 2 + 1;
@@ -79,20 +78,20 @@ mod tests {
     }
 
     #[test]
-    fn all_voters_change_in_a_joint_configuration_only() {
+    fn replacing_voters_requires_joint_configuration() {
         let (old, new): (&[u64], &[u64]) = (&[1, 2, 3], &[4, 5, 6]);
         assert_eq!(outcome(&[(old, &[], 1), (new, old, 2), (new, &[], 2)]), "");
-        assert_eq!(outcome(&[(old, &[], 1), (new, &[], 2)]), "majorities share a voter");
-        assert_eq!(outcome(&[(old, &[], 1), (&[1, 2, 4], &[], 2)]), "majorities share a voter");
+        assert_eq!(outcome(&[(old, &[], 1), (new, &[], 2)]), "quorums intersect");
+        assert_eq!(outcome(&[(old, &[], 1), (&[1, 2, 4], &[], 2)]), "quorums intersect");
         assert_eq!(outcome(&[(old, &[], 1), (&[1, 2, 3, 4], &[], 2)]), "");
     }
 
     #[test]
-    fn nobody_comes_back_and_epochs_rise() {
+    fn removed_replicas_stay_out_and_epochs_increase() {
         let back: &[(&[u64], &[u64], u64)] = &[(&[1, 2, 3], &[], 1), (&[1, 2], &[], 2)];
         assert_eq!(outcome(back), "");
         let again = [back, &[(&[1, 2, 3], &[], 3)]].concat();
-        assert_eq!(outcome(&again), "who leaves never comes back");
-        assert_eq!(outcome(&[back, &[(&[1, 2], &[], 1)]].concat()), "epochs of members rise");
+        assert_eq!(outcome(&again), "removed replicas never rejoin");
+        assert_eq!(outcome(&[back, &[(&[1, 2], &[], 1)]].concat()), "monotonic membership epoch");
     }
 }

@@ -1,4 +1,4 @@
-//! Each invariant refuses what it must, and nothing else.
+//! Tests that each invariant rejects violations and accepts everything else.
 
 use ledger_shard_core::apply::{CommandResult, NewBlock};
 use ledger_shard_core::command::{CommittedWrite, WriteResult};
@@ -67,7 +67,7 @@ fn committed(entries: Vec<LogEntry>) -> CommittedEntries {
 }
 
 #[test]
-fn a_vote_is_durable_before_it_leaves_and_is_given_once_a_term() {
+fn vote_is_durable_before_sending_and_unique_per_term() {
     let mut checker = started();
     let vote = |to| message(VOTE_RESPONSE, 1, to, (6, 0));
     assert_eq!(name(checker.sent(&vote(2))), "voted before durable");
@@ -75,11 +75,11 @@ fn a_vote_is_durable_before_it_leaves_and_is_given_once_a_term() {
     assert_eq!(name(checker.sent(&vote(2))), "");
     assert_eq!(name(checker.sent(&vote(3))), "voted before durable");
     checker.persisted(ReplicaId(1), &persist(Vec::new(), hard_state(6, 3)));
-    assert_eq!(name(checker.sent(&vote(3))), "one vote a term");
+    assert_eq!(name(checker.sent(&vote(3))), "one vote per term");
 }
 
 #[test]
-fn an_acknowledgement_is_of_durable_entries_of_a_living_replica() {
+fn ack_requires_durable_entries_and_live_replica() {
     let mut checker = started();
     let ack = |term, index| message(APPEND_RESPONSE, 2, 1, (term, index));
     assert_eq!(name(checker.sent(&ack(5, 5))), "");
@@ -90,24 +90,24 @@ fn an_acknowledgement_is_of_durable_entries_of_a_living_replica() {
     assert_eq!(name(checker.sent(&ack(6, 7))), "");
     assert_eq!(name(checker.sent(&ack(6, 8))), "acknowledged before durable");
     checker.buried(ReplicaId(2));
-    assert_eq!(name(checker.sent(&ack(6, 6))), "buried");
+    assert_eq!(name(checker.sent(&ack(6, 6))), "removed replicas stay stopped");
 }
 
 /// Seeds 717038 and 806636: entries of a term, and those of the next term that replaced them, became durable in one
 /// sync, and the acknowledgement of the first was sent after it.
 #[test]
-fn an_acknowledgement_of_a_term_that_ended_is_late_and_one_of_a_term_to_come_is_false() {
+fn ack_of_past_term_is_allowed_but_not_of_future_term() {
     let mut checker = started();
     let ack = |term, index| message(APPEND_RESPONSE, 2, 1, (term, index));
     checker.persisted(ReplicaId(2), &persist(vec![entry(6, 7, b"c")], hard_state(7, 0)));
     assert_eq!(name(checker.sent(&ack(6, 8))), "");
     assert_eq!(name(checker.sent(&ack(7, 6))), "");
     assert_eq!(name(checker.sent(&ack(7, 7))), "acknowledged before durable");
-    assert_eq!(name(checker.sent(&ack(8, 6))), "acknowledged before durable", "its term is not");
+    assert_eq!(name(checker.sent(&ack(8, 6))), "acknowledged before durable", "future term");
 }
 
 #[test]
-fn a_replica_starts_with_everything_that_was_durable() {
+fn restart_preserves_durable_state() {
     let mut checker = started();
     checker.persisted(ReplicaId(2), &persist(vec![entry(6, 6, b"a")], hard_state(6, 3)));
     let mut record = ReplicaBoot::new_shard(SHARD, ReplicaId(2), replicas());
@@ -122,13 +122,13 @@ fn a_replica_starts_with_everything_that_was_durable() {
     record.applied += 3;
     assert_eq!(name(checker.booted(&record)), "");
     record.applied -= 1;
-    assert_eq!(name(checker.booted(&record)), "applied goes on");
+    assert_eq!(name(checker.booted(&record)), "monotonic applied index");
     checker.applied_durably(ReplicaId(2), record.applied + 1);
-    assert_eq!(name(checker.booted(&record)), "applied goes on");
+    assert_eq!(name(checker.booted(&record)), "monotonic applied index");
 }
 
 #[test]
-fn a_term_has_one_leader_and_it_was_chosen_by_a_quorum() {
+fn leader_is_unique_per_term_and_elected_by_quorum() {
     let mut checker = started();
     assert_eq!(name(checker.status(&status(1, Role::Leader, 6))), "elected by a quorum");
     let mut checker = started();
@@ -136,11 +136,11 @@ fn a_term_has_one_leader_and_it_was_chosen_by_a_quorum() {
     assert_eq!(name(checker.sent(&message(VOTE_RESPONSE, 2, 1, (6, 0)))), "");
     assert_eq!(name(checker.status(&status(1, Role::Leader, 6))), "");
     assert_eq!(name(checker.status(&status(1, Role::Leader, 6))), "");
-    assert_eq!(name(checker.status(&status(3, Role::Leader, 6))), "one leader a term");
+    assert_eq!(name(checker.status(&status(3, Role::Leader, 6))), "one leader per term");
 }
 
 #[test]
-fn a_joint_configuration_needs_both_majorities() {
+fn joint_configuration_needs_both_quorums() {
     let mut checker = started();
     for voter in [2, 4] {
         let record = ReplicaBoot::new_shard(SHARD, ReplicaId(voter), replicas());
@@ -161,7 +161,7 @@ fn a_joint_configuration_needs_both_majorities() {
 }
 
 #[test]
-fn committed_entries_are_the_same_everywhere_and_durable_on_a_quorum() {
+fn committed_entries_match_and_are_durable_on_a_quorum() {
     let mut checker = started();
     let seen = |role| SeenStatus {
         replica_id: ReplicaId(1),
@@ -188,24 +188,24 @@ fn committed_entries_are_the_same_everywhere_and_durable_on_a_quorum() {
 }
 
 #[test]
-fn indexes_keep_their_order_and_logs_their_bounds() {
+fn indexes_are_ordered_and_logs_bounded() {
     let mut checker = started();
     let follower = |applied, commit| {
         let mut one = status(1, Role::Follower, 6);
         (one.applied, one.commit, one.last_index) = (applied, commit, 2_000);
         one
     };
-    assert_eq!(name(checker.check_status(&follower(9, 8), 10)), "applied, commit, last");
-    assert_eq!(name(checker.check_status(&follower(9, 2_001), 10)), "applied, commit, last");
+    assert_eq!(name(checker.check_status(&follower(9, 8), 10)), "index order");
+    assert_eq!(name(checker.check_status(&follower(9, 2_001), 10)), "index order");
     assert_eq!(name(checker.check_status(&follower(100, 100), 10)), "");
-    assert_eq!(name(checker.check_status(&follower(99, 100), 10)), "applied goes on");
+    assert_eq!(name(checker.check_status(&follower(99, 100), 10)), "monotonic applied index");
     let long = follower(1_000, 1_000);
     let held = ReplicaStatus { is_log_held: true, ..long.clone() };
     let mut checks = |status: &ReplicaStatus| {
         let outcomes = (0..=LONG_CHECKS_MAX).map(|_| name(checker.check_status(status, 10)));
         outcomes.filter(|name| !name.is_empty()).collect::<Vec<_>>()
     };
-    assert!(checks(&held).is_empty(), "a snapshot on its way needs it");
+    assert!(checks(&held).is_empty(), "a snapshot in transit needs the log");
     assert_eq!(checks(&long), ["bounded log"]);
 }
 
@@ -222,17 +222,17 @@ fn block(height: u64, root: u8) -> NewBlock {
 }
 
 #[test]
-fn a_height_has_one_block() {
+fn block_is_unique_per_height() {
     let mut checker = Checker::new(false);
-    assert_eq!(name(checker.block(&block(1, 1), &[], &mut [])), "one block a height");
+    assert_eq!(name(checker.block(&block(1, 1), &[], &mut [])), "one block per height");
     assert_eq!(name(checker.block(&block(0, 1), &[], &mut [])), "");
     assert_eq!(name(checker.block(&block(0, 1), &[], &mut [])), "");
-    assert_eq!(name(checker.block(&block(0, 2), &[], &mut [])), "one block a height");
+    assert_eq!(name(checker.block(&block(0, 2), &[], &mut [])), "one block per height");
     assert_eq!(name(checker.block(&block(1, 1), &[], &mut [])), "chain", "it has no body");
 }
 
 #[test]
-fn answers_are_held_against_the_chain() {
+fn responses_are_checked_against_the_chain() {
     let reported = |height| {
         CommandResult::Write(WriteResult::Committed(CommittedWrite {
             tx_id: TxId([1; 16]),
@@ -247,28 +247,28 @@ fn answers_are_held_against_the_chain() {
     let mut checker = Checker::new(false);
     assert_eq!(
         name(checker.answered(&asked(None, 0), 0, &reported(3))),
-        "answers",
-        "it is nowhere"
+        "correct responses",
+        "not in the chain"
     );
-    assert_eq!(name(checker.answered(&asked(Some((4, 0)), 0), 0, &reported(3))), "answers");
+    assert_eq!(name(checker.answered(&asked(Some((4, 0)), 0), 0, &reported(3))), "correct responses");
     assert_eq!(
         name(checker.answered(&asked(Some((3, 0)), 3), 0, &reported(3))),
-        "answers",
+        "correct responses",
         "too old"
     );
     let last = CommandResult::Write(WriteResult::SequenceDuplicate { last: 7 });
-    assert_eq!(name(checker.answered(&asked(None, 0), 0, &last)), "answers");
-    assert_eq!(name(checker.answered(&asked(None, 0), 0, &CommandResult::UnknownVault)), "answers");
+    assert_eq!(name(checker.answered(&asked(None, 0), 0, &last)), "correct responses");
+    assert_eq!(name(checker.answered(&asked(None, 0), 0, &CommandResult::UnknownVault)), "correct responses");
     assert_eq!(name(checker.answered(&asked(Some((3, 0)), 2), 0, &reported(3))), "");
     assert_eq!(checker.known_height(VaultRef::new(1, 0)), 3);
     assert_eq!(name(checker.read(&asked(None, 3), 2, None)), "fresh reads");
     let wrong = (3, b"nobody wrote this".to_vec());
-    assert_eq!(name(checker.read(&asked(None, 3), 3, Some(&wrong))), "right reads");
+    assert_eq!(name(checker.read(&asked(None, 3), 3, Some(&wrong))), "correct reads");
     assert_eq!(name(checker.read(&asked(None, 3), 3, None)), "");
 }
 
 #[test]
-fn a_vault_ends_once_for_who_asked_and_for_ever() {
+fn vault_deletion_is_requested_and_permanent() {
     let vault = VaultRef::new(1, 0);
     let asked = |ending, is_late| {
         let mut asked = crate::workload::TrackedRequest::for_test(None, 0);
@@ -282,21 +282,21 @@ fn a_vault_ends_once_for_who_asked_and_for_ever() {
     };
     assert_eq!(name(checker.block(&block(0, 1), &[], &mut [])), "");
     // The deletion has not been requested yet.
-    assert_eq!(reported(&mut checker, None, false, &CommandResult::VaultDeleted), "answers");
+    assert_eq!(reported(&mut checker, None, false, &CommandResult::VaultDeleted), "correct responses");
     let mut checker = Checker::new(false);
     assert_eq!(name(checker.block(&block(0, 1), &[], &mut [])), "");
     checker.asked_to_end(vault, DeletionStep::Purge, 5);
     assert_eq!(reported(&mut checker, purge, false, &CommandResult::VaultNotDeleted), "");
-    assert_eq!(reported(&mut checker, None, false, &CommandResult::VaultNotDeleted), "answers");
+    assert_eq!(reported(&mut checker, None, false, &CommandResult::VaultNotDeleted), "correct responses");
     assert!(!checker.may_be_purged(vault), "it is not deleted");
     checker.asked_to_end(vault, DeletionStep::Delete, 7);
     assert_eq!(checker.delete_asked(vault), Some(7));
     assert_eq!(reported(&mut checker, None, false, &CommandResult::VaultDeleted), "");
     assert_eq!(reported(&mut checker, delete, true, &CommandResult::VaultDeleted), "");
     assert!(checker.is_ended(vault) && checker.may_be_purged(vault) && !checker.is_purged(vault));
-    assert_eq!(reported(&mut checker, purge, true, &CommandResult::VaultNotDeleted), "answers");
-    assert_eq!(reported(&mut checker, None, true, &CommandResult::CheckpointRecorded), "answers");
-    assert_eq!(name(checker.block(&block(1, 1), &[], &mut [])), "nothing after the end");
+    assert_eq!(reported(&mut checker, purge, true, &CommandResult::VaultNotDeleted), "correct responses");
+    assert_eq!(reported(&mut checker, None, true, &CommandResult::CheckpointRecorded), "correct responses");
+    assert_eq!(name(checker.block(&block(1, 1), &[], &mut [])), "no blocks after deletion");
     assert_eq!(name(checker.block(&block(0, 1), &[], &mut [])), "", "another replica seals it");
     assert_eq!(reported(&mut checker, purge, true, &CommandResult::VaultPurged), "");
     assert!(checker.is_purged(vault));

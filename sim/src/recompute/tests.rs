@@ -9,11 +9,11 @@ use ledger_shard_core::view::RowWrite;
 use super::*;
 use crate::world::World;
 
-/// A seed whose run gives a vault of this shard rows in every family.
+/// A seed whose run gives a vault of this shard rows in every column family.
 const SEED: u64 = 1;
 const SHARD: ShardId = ShardId(1);
 
-/// A member's disk, its shard row, and a vault with rows in every family.
+/// A member's disk, its shard row, and a vault with rows in every column family.
 struct HealthyVault {
     disk: Disk,
     row: ShardRow,
@@ -74,7 +74,7 @@ fn bent(value: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn shards_of_a_run_that_held_pass() {
+fn shards_of_healthy_run_pass() {
     let world = World::ended(SEED);
     let mut vaults = 0;
     for plan in &world.plans {
@@ -95,9 +95,9 @@ fn wrong_state_is_found() {
         split_latest(row).is_some_and(|(_, value)| !value.is_empty())
     };
     let (key, row) = rows.iter().find(has_value).expect("an entity");
-    whole.finds(Family::Latest, key, bent(row), "is none");
-    let (record, value) = split_latest(row).expect("it is in its format");
-    let mut record = Record::decode(record).expect("it is in its format");
+    whole.finds(Family::Latest, key, bent(row), "is invalid");
+    let (record, value) = split_latest(row).expect("it is well-formed");
+    let mut record = Record::decode(record).expect("it is well-formed");
     let other = [value, b"!"].concat();
     record.value_hash = hash::plain(&other);
     let right_by_itself = [&record.encode()[..], &other].concat();
@@ -105,7 +105,7 @@ fn wrong_state_is_found() {
     record.value_hash = hash::plain(value);
     record.modified_height = whole.state.height + 1;
     let later = [&record.encode()[..], value].concat();
-    whole.finds(Family::Latest, key, Some(later), "of a later block");
+    whole.finds(Family::Latest, key, Some(later), "from a later block");
     whole.finds(Family::Latest, key, None, "have root");
     let one_more = [key.as_slice(), b"x"].concat();
     whole.finds(Family::Latest, &one_more, Some(row.clone()), "have root");
@@ -123,26 +123,26 @@ fn wrong_blocks_are_found() {
     assert!(tip > 4, "there are blocks");
     let decoded = |whole: &HealthyVault, height| {
         let header = BlockHeader::decode(&row(whole, &header(height)));
-        header.expect("it is in its format")
+        header.expect("it is well-formed")
     };
     let of_another_term = |whole: &HealthyVault, height| {
         let header = decoded(whole, height);
         BlockHeader { term: header.term + 1, ..header }.encode().to_vec()
     };
     let wrong = of_another_term(&whole, 3);
-    whole.finds(Family::Blocks, &header(3), Some(wrong), "block 4 does not belong there");
+    whole.finds(Family::Blocks, &header(3), Some(wrong), "block 4 breaks the chain");
     let wrong = row(&whole, &header(2));
-    whole.finds(Family::Blocks, &header(3), Some(wrong), "block 3 does not belong there");
+    whole.finds(Family::Blocks, &header(3), Some(wrong), "block 3 breaks the chain");
     let wrong = of_another_term(&whole, tip);
     whole.finds(Family::Blocks, &header(tip), Some(wrong), "is not the tip");
     let anchor = whole.state.tree_anchor.height;
     let other = BlockHeader { state_root: Digest([7; 32]), ..decoded(&whole, anchor) };
-    let (wrong, words) = (other.encode().to_vec(), format!("block {anchor} does not belong there"));
+    let (wrong, words) = (other.encode().to_vec(), format!("block {anchor} breaks the chain"));
     whole.finds(Family::Blocks, &header(anchor), Some(wrong), &words);
     whole.finds(Family::Blocks, &header(1), None, "block 1 has no header");
     whole.finds(Family::Blocks, &body(tip), None, "has no body");
     let wrong = row(&whole, &body(tip - 1));
-    whole.finds(Family::Blocks, &body(tip), Some(wrong), "not the one of its header");
+    whole.finds(Family::Blocks, &body(tip), Some(wrong), "does not match its header");
     let node = block_log_node_key(vault, LogNodeRow { level: 1, index: 0 });
     let wrong = bent(&row(&whole, &node));
     whole.finds(Family::Blocks, &node, wrong, "block log");
@@ -152,7 +152,7 @@ fn wrong_blocks_are_found() {
 }
 
 #[test]
-fn checkpoints_over_another_log_are_found() {
+fn checkpoints_of_different_log_are_found() {
     let mut whole = whole();
     let vault = whole.vault;
     let row = |size, root| {
@@ -169,7 +169,7 @@ fn checkpoints_over_another_log_are_found() {
     whole.finds(Family::Blocks, &key, Some(row(2, root)), words);
     whole.finds(Family::Blocks, &key, Some(b"no note".to_vec()), words);
     whole.write(Family::Blocks, &key, Some(row(3, root)));
-    assert!(whole.check().is_ok(), "one over the log itself belongs there");
+    assert!(whole.check().is_ok(), "a checkpoint of the actual log is valid");
 }
 
 #[test]
@@ -184,10 +184,10 @@ fn wrong_history_sessions_and_pages_are_found() {
     let (key, _) = sessions.iter().find(|(key, _)| key[16] == SESSION_KEY).expect("a session");
     whole.finds(Family::Sessions, key, None, "sessions");
     let later = SessionRow::decode(&sessions[0].1).map(|row| SessionRow { height: tip + 1, ..row });
-    let later = later.expect("it is in its format").encode();
-    whole.finds(Family::Sessions, key, Some(later.clone()), "a session is of no block");
+    let later = later.expect("it is well-formed").encode();
+    whole.finds(Family::Sessions, key, Some(later.clone()), "a session refers to no block");
     let one_more = session_key(vault, "nobody", &[7; 16]);
-    whole.finds(Family::Sessions, &one_more, Some(later), "a session is of no block");
+    whole.finds(Family::Sessions, &one_more, Some(later), "a session refers to no block");
 }
 
 #[test]
@@ -205,8 +205,8 @@ fn wrong_pages_and_anchors_are_found() {
     whole.finds(Family::Tree, &key, bent_early(&page), "its tree");
     whole.finds(Family::Tree, &key, None, "its tree");
     let orphan = tree_page_key(vault, 1 << 40, newest);
-    whole.finds(Family::Tree, &orphan, Some(page.clone()), "no anchor leads to");
-    whole.finds(Family::Tree, &[&key[..], &[0]].concat(), Some(page), "is none");
+    whole.finds(Family::Tree, &orphan, Some(page.clone()), "unreachable pages");
+    whole.finds(Family::Tree, &[&key[..], &[0]].concat(), Some(page), "is invalid");
     // Not the first anchor: without it there would only be less history, which is valid.
     let (key, anchor) = last(|row| matches!(row, TreeRow::Anchor { .. }));
     whole.finds(Family::Tree, &key, bent_early(&anchor), "its tree");
@@ -215,8 +215,8 @@ fn wrong_pages_and_anchors_are_found() {
     let key = tree_anchor_key(vault, newest);
     whole.finds(Family::Tree, &key, Some(later.encode()), "not the newest");
     let (key, _) = last(|row| matches!(row, TreeRow::Retired(_)));
-    whole.finds(Family::Tree, &key, None, "as retired");
-    whole.finds(Family::Tree, &key, Some(vec![1]), "is none");
+    whole.finds(Family::Tree, &key, None, "wrong retirement rows");
+    whole.finds(Family::Tree, &key, Some(vec![1]), "is invalid");
 }
 
 #[test]
@@ -232,23 +232,23 @@ fn wrong_tables_are_found() {
     whole.finds(Family::Vaults, &key, Some(other.encode()), "another owner or epoch");
     let mut other = state.clone();
     other.session_rows += 1;
-    whole.finds(Family::Vaults, &key, Some(other.encode()), "its row counts");
+    whole.finds(Family::Vaults, &key, Some(other.encode()), "vault row counts");
     let mut other = state;
     other.log_root = Digest::ZERO;
     whole.finds(Family::Vaults, &key, Some(other.encode()), "block log");
     let mut other = whole.row.clone();
     other.applied_index += 1;
-    whole.finds(Family::Vaults, &shard_row_key(SHARD), Some(other.encode()), "its row is");
+    whole.finds(Family::Vaults, &shard_row_key(SHARD), Some(other.encode()), "shard row is");
     // The rows and the snapshot agree on a table that lacks a member.
     whole.row.replicas.clear();
     let table = Some(whole.row.encode());
     whole.write(Family::Vaults, &shard_row_key(SHARD), table);
     let found = whole.check().expect_err("a member without a node is found");
-    assert!(found.contains("lives nowhere"), "{found}");
+    assert!(found.contains("has no node"), "{found}");
 }
 
 #[test]
-fn only_a_table_that_is_behind_may_name_a_vault_that_has_a_later_owner() {
+fn later_owner_is_allowed_only_for_lagging_shard() {
     let mut whole = whole();
     let key = vault_row_key(whole.vault);
     let vaults = whole.check().expect("it is whole");
@@ -264,10 +264,10 @@ fn only_a_table_that_is_behind_may_name_a_vault_that_has_a_later_owner() {
 }
 
 #[test]
-fn a_purged_vault_has_its_row_and_no_other() {
+fn purged_vault_has_only_its_vault_row() {
     let mut whole = whole();
     let (key, row) = (vault_row_key(whole.vault), whole.state.clone());
-    whole.finds(Family::Vaults, &key, Some(row.purged().encode()), "it is purged, and has rows in");
+    whole.finds(Family::Vaults, &key, Some(row.purged().encode()), "purged vault has rows in");
     for family in VAULT_FAMILIES {
         for (key, _) in whole.rows(family) {
             whole.write(family, &key, None);
@@ -282,6 +282,6 @@ fn a_purged_vault_has_its_row_and_no_other() {
         VaultRow { history_floor: bare.height, ..bare.clone() },
         VaultRow { tree_anchor: row.tree_anchor.clone(), ..bare },
     ] {
-        whole.finds(Family::Vaults, &key, Some(wrong.encode()), "it is purged, and its row is");
+        whole.finds(Family::Vaults, &key, Some(wrong.encode()), "purged vault has row Vault");
     }
 }

@@ -1,6 +1,4 @@
-//! A request and what is known about it.
-//!
-//! Owns the record. Must never update itself: the clients fill it in from the answers.
+//! The record of a client request, which the workload updates from the responses.
 
 use ledger_types::{Dedup, Operation, OwnerEpoch, ShardId, VaultRef};
 
@@ -19,13 +17,13 @@ pub(crate) enum DeletionStep {
 /// The known outcome of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum State {
-    /// No final answer yet.
+    /// No final response yet.
     Open,
-    /// Committed, or answered with a value.
+    /// Committed, or completed with a value.
     Acknowledged,
-    /// Refused without effect.
+    /// Rejected without effect.
     Refused,
-    /// Given up: the outcome is unknown.
+    /// Abandoned: the outcome is unknown.
     Unknown,
 }
 
