@@ -1,7 +1,7 @@
 //! Detects forks: all witnesses of a block of a vault at some height must have seen the same block.
 //!
-//! Owns the table of all blocks that anyone has ever seen. Must never drop an entry, and must never hold more of a
-//! block than its two hashes and who saw it first.
+//! Keeps a table of every block observed. Entries are never dropped, so each holds only the block's two hashes and its
+//! first witness.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use thiserror::Error;
 
 use crate::record::SeenBlock;
 
-/// All blocks seen so far, added one at a time. An entry holds two hashes and a number, whatever the size of the block
-/// and however many saw it; names of witnesses are stored once each.
+/// All blocks seen so far. An entry holds two hashes and a witness number, regardless of the block's size and the
+/// number of witnesses. Witness names are interned.
 #[derive(Debug, Default)]
 pub struct Agreement {
     names: Vec<String>,
@@ -52,7 +52,8 @@ impl Agreement {
         Agreement::default()
     }
 
-    /// Adds what a witness saw. After a fork the first entry stays, so that everyone is compared with the same one.
+    /// Adds an observation. After a fork the first entry is kept, so that all witnesses are compared with the same
+    /// block.
     ///
     /// # Errors
     ///
@@ -94,7 +95,7 @@ impl Agreement {
         if let Some(number) = self.numbers.get(witness) {
             return *number;
         }
-        let number = u32::try_from(self.names.len()).expect("witnesses are counted in thousands");
+        let number = u32::try_from(self.names.len()).expect("the number of witnesses fits in u32");
         self.names.push(witness.to_owned());
         self.numbers.insert(witness.to_owned(), number);
         number
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn many_witnesses_of_one_chain_agree() {
+    fn witnesses_of_one_chain_agree() {
         let mut table = Agreement::new();
         for witness in ["node 1", "node 2", "watcher 7", "node 1"] {
             for height in 0..50 {
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn another_hash_at_the_same_height_is_a_fork() {
+    fn different_hash_at_same_height_is_a_fork() {
         let mut table = Agreement::new();
         table.see(&block("node 1", 3, 7, 1)).expect("first sight");
         let fork = table.see(&block("watcher 7", 3, 8, 1)).expect_err("another block");
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn another_state_of_the_same_block_is_a_fork() {
+    fn different_state_root_is_a_fork() {
         let mut table = Agreement::new();
         table.see(&block("node 1", 3, 7, 1)).expect("first sight");
         let fork = table.see(&block("node 2", 3, 7, 2)).expect_err("another state");
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_that_contradicts_itself_is_a_fork_and_the_first_entry_stays() {
+    fn self_contradiction_is_a_fork_and_keeps_first_entry() {
         let mut table = Agreement::new();
         table.see(&block("node 1", 3, 7, 1)).expect("first sight");
         assert!(table.see(&block("node 1", 3, 9, 1)).is_err());
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn other_vaults_and_heights_are_other_blocks() {
+    fn different_vaults_and_heights_do_not_conflict() {
         let mut table = Agreement::new();
         table.see(&block("node 1", 3, 7, 1)).expect("first sight");
         assert_eq!(table.see(&block("node 1", 4, 8, 1)), Ok(()));

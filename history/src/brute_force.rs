@@ -1,10 +1,11 @@
-//! The definition of linearizability, by brute force: every order and every subset of the unknown operations.
+//! A brute-force linearizability checker: tries every order, and every subset of the operations with unknown outcome.
 //!
-//! Owns an independent check of tiny histories, to test the real one. Must never share code with it or be optimized.
+//! It is the test oracle for the real checker on tiny histories, so it shares no code with it and is deliberately not
+//! optimized.
 
 use crate::record::{Answer, Call, Operation, Outcome};
 
-/// Most operations that it accepts: it tries 8! orders times the subsets of the unknown.
+/// Maximum number of operations: the cost is 8! orders times the subsets of unknown operations.
 pub const OPERATIONS_MAX: usize = 8;
 
 /// Whether the operations, all on one key that is absent at first, have a legal order. Accepts the same operations as
@@ -14,7 +15,7 @@ pub const OPERATIONS_MAX: usize = 8;
 ///
 /// If there are more than [`OPERATIONS_MAX`].
 pub fn brute_force(operations: &[Operation]) -> bool {
-    assert!(operations.len() <= OPERATIONS_MAX, "there are too many orders to try them all");
+    assert!(operations.len() <= OPERATIONS_MAX, "too many operations for a brute-force check");
     let left: Vec<&Operation> =
         operations.iter().filter(|operation| operation.outcome != Outcome::Failed).collect();
     some_order(&left, None)
@@ -31,7 +32,7 @@ fn some_order(left: &[&Operation], held: Option<&[u8]>) -> bool {
         rest.remove(place);
         let (answer, then) = perform(&next.call, held);
         match &next.outcome {
-            Outcome::Failed => unreachable!("these were left out"),
+            Outcome::Failed => unreachable!("failed operations were filtered out"),
             Outcome::Unknown => {
                 some_order(&rest, held) || (may_be_first(next, &rest) && some_order(&rest, then))
             }
@@ -63,7 +64,7 @@ fn perform<'a>(call: &'a Call, held: Option<&'a [u8]>) -> (Answer, Option<&'a [u
     }
 }
 
-/// Compares two answers without their heights, which a register does not model.
+/// Compares two responses, ignoring heights, which a register does not model.
 fn same(expected: &Answer, given: &Answer) -> bool {
     match (expected, given) {
         (Answer::Written { .. }, Answer::Written { .. }) => true,

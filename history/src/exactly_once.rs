@@ -1,8 +1,7 @@
-//! Every acknowledged write is in the chain exactly once, at the acknowledged height, and the chain contains nothing
-//! that no client requested.
+//! Exactly-once checker: every acknowledged write is in the chain exactly once, at the acknowledged height, and the
+//! chain contains nothing that no client requested.
 //!
-//! Owns the comparison of the responses to clients with the content of the blocks. Must never check the order of reads:
-//! [`crate::linearizable()`] does that.
+//! Compares the responses to clients with the content of the blocks. Reads are checked by [`crate::linearizable()`].
 
 use std::collections::BTreeMap;
 
@@ -24,7 +23,7 @@ pub struct ChainWrite {
 
 /// A difference between the responses and the chain.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum ChainFinding {
     #[error("lost write: {operation} is not in the chain")]
     Lost { operation: Operation },
@@ -33,28 +32,28 @@ pub enum ChainFinding {
     #[error("duplicate write: {operation} is in blocks {heights:?}")]
     Duplicate {
         operation: Operation,
-        /// All heights at which its value was found, one for each time.
+        /// The height of each occurrence of its value.
         heights: Vec<u64>,
     },
-    #[error("refused write: {operation} is in block {found}")]
+    #[error("rejected write: {operation} is in block {found}")]
     Refused {
         /// The operation, which failed or whose condition did not hold.
         operation: Operation,
         found: u64,
     },
-    #[error("nobody's write: block {height} sets {key:?} to {}", shown(value.as_deref()))]
+    #[error("phantom write: block {height} sets {key:?} to {}", shown(value.as_deref()))]
     Nobodys {
         height: u64,
         key: String,
         /// The value; none if the block deletes the key.
         value: Option<Vec<u8>>,
     },
-    #[error("time ran backwards: {earlier} was over before {later} began")]
+    #[error("real-time order violated: {earlier} completed before {later} began")]
     WentBack { earlier: Operation, later: Operation },
     /// Two operations write the same value, so they cannot be distinguished in the chain.
-    #[error("not a history: {first} and {second} write the same value")]
+    #[error("invalid history: {first} and {second} write the same value")]
     SameValue { first: Operation, second: Operation },
-    #[error("not a chain: block {height} comes after block {after}")]
+    #[error("invalid chain: block {height} comes after block {after}")]
     Unordered { height: u64, after: u64 },
 }
 

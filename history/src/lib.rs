@@ -1,11 +1,12 @@
-//! Checks recorded histories: is what clients, watchers and auditors saw consistent with the guarantees?
+//! Consistency checkers for recorded histories, in the style of Jepsen: they verify that what clients, watchers and
+//! auditors observed satisfies the guarantees.
 //!
-//! Owns the record types and the checks. Every check depends only on the recorded history, so a saved history can be
-//! checked again. Must never do I/O, read a clock or draw random numbers, and must never call the code that it checks.
+//! Every check is a pure function of the history, so a saved history can be checked again. The crate does no I/O, uses
+//! no clock or randomness, and never calls the code under test.
 //!
 //! A check returns its findings; none means that the history passed. A check that could not finish reports that as a
-//! finding: an empty result always means that the whole history was checked. An empty history passes every check, so
-//! whoever records one must also ensure that it is not empty.
+//! finding, so an empty result always means that the whole history was checked. An empty history passes every check, so
+//! the caller must ensure that it recorded something.
 
 pub mod agreement;
 pub mod brute_force;

@@ -1,14 +1,14 @@
-//! Is there one order of a key's operations that matches all answers and respects real time: an operation that returned
-//! before another began comes first?
+//! Linearizability checker (Herlihy and Wing, 1990) for per-key registers.
 //!
-//! Owns the check of registers, key by key: keys are independent of each other, and nothing is claimed across keys or
-//! vaults. A key is absent when its history begins. An operation with an unknown outcome may take effect at any time
-//! after it began, once or never; a failed one is dropped. Operations that touch at one nanosecond count as concurrent.
+//! A key's history is linearizable if some total order of its operations matches all responses and respects real time:
+//! an operation that returned before another began comes first. Keys are checked independently, and nothing is claimed
+//! across keys or vaults. A key is initially absent. An operation with an unknown outcome may take effect at any time
+//! after its invocation, once or never; a failed one is dropped. Operations whose intervals touch count as concurrent.
 //!
-//! The check is a search. It may be expensive for a key with many concurrent operations, and for one without a legal
-//! order. All keys of a history share one limit, in configurations and not in time, so that a result does not depend on
-//! the machine and a history with many violations takes no longer than one with a single violation. A key for which no
-//! budget remains is reported as not decided.
+//! The check is a search, which can be expensive for a key with many concurrent operations or without a legal order.
+//! All keys of a history share one budget, counted in configurations instead of time. Results are therefore
+//! machine-independent, and many violations take no longer than one. A key for which no budget remains is reported as
+//! not decided.
 
 mod search;
 mod window;
@@ -22,31 +22,32 @@ use thiserror::Error;
 use crate::record::{Answer, Call, Operation, Outcome};
 use search::{Budget, SearchOutcome, Step};
 
-/// Enough for some ten thousand operations of ten clients, some hundred per key. Using it all takes seconds.
+/// Default budget. Enough for tens of thousands of operations by ten clients, with hundreds per key. Exhausting it
+/// takes seconds.
 pub const CONFIGURATIONS_MAX_DEFAULT: usize = 4_000_000;
-/// Most windows to search for; other keys without an order are only named.
+/// Maximum number of keys that get a minimal counterexample; other non-linearizable keys are only listed.
 pub const WINDOWS_MAX: usize = 3;
 /// Configurations that every key may use before any key gets more.
 const FIRST_SEARCH_MAX: usize = 1_000;
 /// Factor by which the budget of an undecided key grows in the next pass.
 const DEEPER: usize = 8;
-/// Most configurations of one search, which keeps all of them in memory; about 300 MiB.
+/// Maximum number of configurations in one search, which keeps all of them in memory (about 300 MiB).
 const SEARCH_MAX: usize = 1_000_000;
 
 /// Why a key's history did not pass.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum KeyFinding {
-    /// No order matches the answers.
+    /// No order matches the responses.
     #[error("{0}")]
     NotLinearizable(Window),
-    /// No order matches the answers. The contradicting operations were not searched for, because [`WINDOWS_MAX`] other
-    /// keys already have a window.
+    /// No order matches the responses. The history was not minimized, because [`WINDOWS_MAX`] other keys already have a
+    /// window.
     #[error(
-        "not linearizable: {key:?} of vault {vault}, {operations} operations, not made smaller as other keys are"
+        "not linearizable: {key:?} of vault {vault}, {operations} operations, not minimized"
     )]
     NotShrunk { vault: VaultRef, key: String, operations: usize },
-    /// The search was aborted; the history may be legal or not.
+    /// The search ran out of budget; the history may or may not be linearizable.
     #[error(
         "not decided: {operations} operations on {key:?} of vault {vault}, {configurations} configurations tried"
     )]
@@ -57,12 +58,13 @@ pub enum KeyFinding {
         /// Number of configurations that its longest search visited; 0 if other keys used up the budget.
         configurations: usize,
     },
-    /// The record itself is impossible: a return before the call, or an answer that does not belong to the call.
-    #[error("not a history: {0}")]
+    /// The record is malformed: it returns before its call, or its response does not fit the call.
+    #[error("invalid history: {0}")]
     Malformed(Operation),
 }
 
-/// The smallest part of a key's history that has no order, even if every other operation on the key is unconstrained.
+/// A minimal counterexample: the smallest part of a key's history that has no legal order, even if all other operations
+/// on the key are unconstrained.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Window {
     /// The vault.
@@ -73,7 +75,7 @@ pub struct Window {
     pub operations: Vec<Operation>,
     /// Number of operations on the key.
     pub of: usize,
-    /// The search for a smaller part was aborted somewhere: fewer operations may suffice.
+    /// True if minimization ran out of budget, so fewer operations may suffice.
     pub is_cut_short: bool,
 }
 
@@ -82,7 +84,7 @@ impl fmt::Display for Window {
         let Window { vault, key, operations, of, is_cut_short } = self;
         let shown = operations.len();
         write!(f, "not linearizable: {key:?} of vault {vault}, {shown} of {of} operations")?;
-        f.write_str(if *is_cut_short { " (fewer may say the same):" } else { ":" })?;
+        f.write_str(if *is_cut_short { " (may not be minimal):" } else { ":" })?;
         operations.iter().try_for_each(|operation| write!(f, "\n  {operation}"))
     }
 }
@@ -148,8 +150,8 @@ fn check_counted(operations: &[Operation], configurations_max: usize) -> (Vec<Ke
     (findings, spent)
 }
 
-/// Separates the keys that have no order, the easiest first, from those for which the budget did not suffice. Every key
-/// gets a short search before any gets a long one: nobody knows which ones are hard.
+/// Returns the non-linearizable keys, easiest first, and the undecided ones. Uses iterative deepening, because the hard
+/// keys are not known in advance.
 fn decide<'a>(mut keys: Vec<Key<'a>>, budget: &mut Budget) -> (Vec<Key<'a>>, Vec<Key<'a>>) {
     keys.retain(|key| !key.steps.is_empty());
     keys.sort_by_key(|key| key.steps.len());
@@ -173,7 +175,7 @@ fn decide<'a>(mut keys: Vec<Key<'a>>, budget: &mut Budget) -> (Vec<Key<'a>>, Vec
     (without_order, keys)
 }
 
-/// True if the record of one operation is consistent by itself.
+/// True if an operation's record is well-formed.
 fn is_possible(operation: &Operation) -> bool {
     let Outcome::Done { returned_ns, answer } = &operation.outcome else { return true };
     let fits = match (&operation.call, answer) {

@@ -1,6 +1,4 @@
-//! The observations of clients and watchers.
-//!
-//! Owns the types of a recorded history. Must never interpret one.
+//! The types of a recorded history: the observations of clients and watchers.
 
 use std::fmt;
 
@@ -46,17 +44,17 @@ pub enum Call {
 pub enum Outcome {
     /// It was acknowledged.
     Done {
-        /// When the answer arrived.
+        /// When the response arrived.
         returned_ns: u64,
         answer: Answer,
     },
-    /// It certainly had no effect and never will.
+    /// It definitely had no effect and never will.
     Failed,
-    /// It is unknown: the operation may take effect at any time after the call, or never.
+    /// The outcome is indeterminate: the operation may take effect at any time after the call, or never.
     Unknown,
 }
 
-/// A node's answer.
+/// A node's response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum Answer {
@@ -72,7 +70,7 @@ pub enum Answer {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct SeenBlock {
-    /// Who saw it, for messages.
+    /// Name of the observer, for messages.
     pub witness: String,
     pub vault: VaultRef,
     pub height: u64,

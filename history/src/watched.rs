@@ -1,6 +1,6 @@
 //! Checks that a watcher received each block of its range once, in order, without gaps.
 //!
-//! Owns the check of one watcher's deliveries. [`crate::agreement`] compares the content of the blocks.
+//! [`crate::agreement`] compares the content of the blocks.
 
 use std::collections::BTreeSet;
 
@@ -24,17 +24,17 @@ pub struct Watch {
 
 /// How a watcher's deliveries differ from its range.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum WatchFinding {
-    #[error("{witness} on vault {vault}: block {height} came again")]
+    #[error("{witness} on vault {vault}: block {height} delivered twice")]
     Repeated { witness: String, vault: VaultRef, height: u64 },
-    #[error("{witness} on vault {vault}: block {height} came where {expected} was due")]
+    #[error("{witness} on vault {vault}: got block {height}, expected {expected}")]
     Gap { witness: String, vault: VaultRef, expected: u64, height: u64 },
-    #[error("{witness} on vault {vault}: block {height} came after {after}")]
+    #[error("{witness} on vault {vault}: block {height} delivered after {after}")]
     OutOfOrder { witness: String, vault: VaultRef, height: u64, after: u64 },
-    #[error("{witness} on vault {vault}: block {height} lies before the first asked for, {first}")]
+    #[error("{witness} on vault {vault}: block {height} is before the start height {first}")]
     BeforeStart { witness: String, vault: VaultRef, height: u64, first: u64 },
-    #[error("{witness} on vault {vault}: blocks {from} to {last} never came")]
+    #[error("{witness} on vault {vault}: blocks {from} to {last} are missing")]
     Missing { witness: String, vault: VaultRef, from: u64, last: u64 },
 }
 
@@ -102,14 +102,14 @@ mod tests {
     }
 
     #[test]
-    fn every_block_once_and_in_order_passes() {
+    fn complete_ordered_watch_passes() {
         assert_eq!(reported(&watch(0, 3), &[0, 1, 2, 3]), [""; 0]);
         assert_eq!(reported(&watch(7, 8), &[7, 8, 9]), [""; 0], "more than had to come");
         assert_eq!(reported(&watch(u64::MAX, u64::MAX), &[u64::MAX]), [""; 0]);
     }
 
     #[test]
-    fn blocks_of_others_do_not_count() {
+    fn other_witnesses_and_vaults_are_ignored() {
         let mut blocks = seen(&[0, 1]);
         blocks[1].witness = "another".to_owned();
         blocks.extend(seen(&[1]));
@@ -118,50 +118,50 @@ mod tests {
     }
 
     #[test]
-    fn a_duplicate_is_found() {
+    fn duplicate_block_is_detected() {
         assert_eq!(
             reported(&watch(0, 3), &[0, 1, 1, 2, 3]),
-            ["watcher on vault 4/1: block 1 came again"]
+            ["watcher on vault 4/1: block 1 delivered twice"]
         );
     }
 
     #[test]
-    fn a_reordered_watch_is_found() {
+    fn reordered_blocks_are_detected() {
         assert_eq!(
             reported(&watch(0, 3), &[0, 2, 1, 3]),
             [
-                "watcher on vault 4/1: block 2 came where 1 was due",
-                "watcher on vault 4/1: block 1 came after 2",
+                "watcher on vault 4/1: got block 2, expected 1",
+                "watcher on vault 4/1: block 1 delivered after 2",
             ]
         );
     }
 
     #[test]
-    fn a_gap_is_found_even_if_the_watch_goes_on() {
+    fn gap_is_detected_even_if_watch_continues() {
         assert_eq!(
             reported(&watch(0, 4), &[0, 1, 3, 4]),
-            ["watcher on vault 4/1: block 3 came where 2 was due"]
+            ["watcher on vault 4/1: got block 3, expected 2"]
         );
         assert_eq!(
             reported(&watch(5, 6), &[6]),
-            ["watcher on vault 4/1: block 6 came where 5 was due"]
+            ["watcher on vault 4/1: got block 6, expected 5"]
         );
     }
 
     #[test]
-    fn a_watch_that_stops_early_is_found() {
+    fn missing_tail_is_detected() {
         assert_eq!(
             reported(&watch(0, 4), &[0, 1]),
-            ["watcher on vault 4/1: blocks 2 to 4 never came"]
+            ["watcher on vault 4/1: blocks 2 to 4 are missing"]
         );
-        assert_eq!(reported(&watch(3, 3), &[]), ["watcher on vault 4/1: blocks 3 to 3 never came"]);
+        assert_eq!(reported(&watch(3, 3), &[]), ["watcher on vault 4/1: blocks 3 to 3 are missing"]);
     }
 
     #[test]
-    fn a_block_from_before_the_start_is_found() {
+    fn block_before_start_is_detected() {
         assert_eq!(
             reported(&watch(2, 3), &[1, 2, 3]),
-            ["watcher on vault 4/1: block 1 lies before the first asked for, 2"]
+            ["watcher on vault 4/1: block 1 is before the start height 2"]
         );
     }
 }

@@ -19,7 +19,7 @@ fn reported(operations: &[Operation], writes: &[(u64, &str, &str)]) -> Vec<Strin
     exactly_once(VAULT, operations, &chain(writes)).iter().map(ChainFinding::to_string).collect()
 }
 
-/// The first words of the only finding.
+/// The prefix of the only finding's message.
 fn kind(operations: &[Operation], writes: &[(u64, &str, &str)]) -> String {
     let reported = reported(operations, writes);
     assert_eq!(reported.len(), 1, "{reported:?}");
@@ -27,7 +27,7 @@ fn kind(operations: &[Operation], writes: &[(u64, &str, &str)]) -> String {
 }
 
 #[test]
-fn a_chain_of_all_reported_writes_passes() {
+fn chain_with_all_acknowledged_writes_passes() {
     let operations = [
         set("k", "a").at(0, 10).written(1),
         create("l", "b").at(0, 12).written(1),
@@ -46,7 +46,7 @@ fn a_chain_of_all_reported_writes_passes() {
 }
 
 #[test]
-fn an_acknowledged_write_that_vanished_is_lost() {
+fn lost_write_is_detected() {
     let operations = [set("k", "a").at(0, 10).written(1), set("k", "b").at(11, 20).written(2)];
     let reported = reported(&operations, &[(1, "k", "a")]);
     assert_eq!(reported.len(), 1);
@@ -55,19 +55,19 @@ fn an_acknowledged_write_that_vanished_is_lost() {
 }
 
 #[test]
-fn the_right_value_under_another_key_is_lost_and_nobodys() {
+fn value_under_wrong_key_is_lost_and_phantom() {
     let reported = reported(&[set("k", "a").at(0, 10).written(1)], &[(1, "l", "a")]);
     assert_eq!(reported.len(), 2, "{reported:?}");
-    assert!(reported[0].starts_with("lost write") && reported[1].starts_with("nobody's write"));
+    assert!(reported[0].starts_with("lost write") && reported[1].starts_with("phantom write"));
 }
 
 #[test]
-fn another_height_than_the_acknowledged_is_found() {
+fn misplaced_write_is_detected() {
     assert_eq!(kind(&[set("k", "a").at(0, 10).written(1)], &[(2, "k", "a")]), "misplaced write");
 }
 
 #[test]
-fn a_write_that_happened_twice_is_found() {
+fn duplicate_write_is_detected() {
     let twice = [(1, "k", "a"), (3, "k", "a")];
     assert_eq!(kind(&[set("k", "a").at(0, 10).written(1)], &twice), "duplicate write");
     assert_eq!(kind(&[set("k", "a").at(0, 0).unknown()], &twice), "duplicate write");
@@ -76,44 +76,44 @@ fn a_write_that_happened_twice_is_found() {
 }
 
 #[test]
-fn a_refused_write_that_happened_is_found() {
+fn rejected_write_in_chain_is_detected() {
     let writes = [(1, "k", "a")];
-    assert_eq!(kind(&[set("k", "a").at(0, 0).failed()], &writes), "refused write");
-    assert_eq!(kind(&[create("k", "a").at(0, 5).refused()], &writes), "refused write");
+    assert_eq!(kind(&[set("k", "a").at(0, 0).failed()], &writes), "rejected write");
+    assert_eq!(kind(&[create("k", "a").at(0, 5).refused()], &writes), "rejected write");
 }
 
 #[test]
-fn a_value_of_nobody_is_found() {
-    assert_eq!(kind(&[], &[(1, "k", "a")]), "nobody's write");
+fn phantom_write_is_detected() {
+    assert_eq!(kind(&[], &[(1, "k", "a")]), "phantom write");
     let elsewhere = Operation { vault: VaultRef::new(8, 8), ..set("k", "a").at(0, 10).written(1) };
-    assert_eq!(kind(&[elsewhere], &[(1, "k", "a")]), "nobody's write");
+    assert_eq!(kind(&[elsewhere], &[(1, "k", "a")]), "phantom write");
 }
 
 #[test]
-fn a_delete_of_nobody_is_found_and_unknown_ones_excuse_one_each() {
-    assert_eq!(kind(&[], &[(1, "k", "")]), "nobody's write");
+fn phantom_delete_is_detected_unless_outcome_unknown() {
+    assert_eq!(kind(&[], &[(1, "k", "")]), "phantom write");
     let unknown = delete("k").at(0, 0).unknown();
     assert_eq!(reported(std::slice::from_ref(&unknown), &[(1, "k", "")]), [""; 0]);
     assert_eq!(
         kind(std::slice::from_ref(&unknown), &[(1, "k", ""), (2, "k", "")]),
-        "nobody's write"
+        "phantom write"
     );
-    assert_eq!(kind(&[unknown], &[(1, "l", "")]), "nobody's write");
-    assert_eq!(kind(&[delete("k").at(0, 0).failed()], &[(1, "k", "")]), "nobody's write");
+    assert_eq!(kind(&[unknown], &[(1, "l", "")]), "phantom write");
+    assert_eq!(kind(&[delete("k").at(0, 0).failed()], &[(1, "k", "")]), "phantom write");
 }
 
 #[test]
-fn a_later_write_in_no_later_block_is_found() {
+fn real_time_order_violation_is_detected() {
     let operations = [set("k", "a").at(0, 10).written(2), set("l", "b").at(11, 20).written(2)];
-    assert_eq!(kind(&operations, &[(2, "k", "a"), (2, "l", "b")]), "time ran backwards");
+    assert_eq!(kind(&operations, &[(2, "k", "a"), (2, "l", "b")]), "real-time order violated");
     let together = [set("k", "a").at(0, 10).written(2), set("l", "b").at(10, 20).written(2)];
     assert_eq!(reported(&together, &[(2, "k", "a"), (2, "l", "b")]), [""; 0]);
 }
 
 #[test]
-fn what_is_no_history_or_no_chain_is_found() {
+fn invalid_history_or_chain_is_detected() {
     let twins = [set("k", "a").at(0, 10).written(1), set("k", "a").at(0, 0).unknown()];
-    assert_eq!(kind(&twins, &[(1, "k", "a")]), "not a history");
+    assert_eq!(kind(&twins, &[(1, "k", "a")]), "invalid history");
     let operations = [set("k", "a").at(0, 10).written(1), set("k", "b").at(0, 10).written(2)];
-    assert_eq!(kind(&operations, &[(2, "k", "b"), (1, "k", "a")]), "not a chain");
+    assert_eq!(kind(&operations, &[(2, "k", "b"), (1, "k", "a")]), "invalid chain");
 }

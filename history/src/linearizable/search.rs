@@ -1,7 +1,7 @@
-//! The search for a legal order.
+//! Depth-first search for a legal order, with memoized configurations and pruning.
 //!
-//! Owns configurations, the pruning rules, and the budget that limits all searches together, which must never depend on
-//! time. Each rule is justified where it is applied; the tests compare the result with an enumeration of all orders.
+//! The budget is counted in configurations, never in time. Each pruning rule is justified where it is applied, and the
+//! tests compare the result with a brute-force enumeration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +10,12 @@ use crate::record::{Answer, Call, Operation, Outcome};
 /// What a register holds: [`ABSENT`], [`UNSEEN`] or the number of a value.
 type RegisterValue = u32;
 
-/// Nothing.
+/// The key is absent.
 const ABSENT: RegisterValue = 0;
-/// Some value that no read saw and no replacement expects, so that no answer distinguishes it from others of its kind.
+/// Any value that no read saw and no replacement expects. No response can tell such values apart.
 const UNSEEN: RegisterValue = 1;
 
-/// What an operation does to a register, including its answer.
+/// What an operation does to a register, including its response.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Effect {
     /// Sets this value unconditionally.
@@ -47,7 +47,7 @@ impl Effect {
         matches!(self, Effect::See(_) | Effect::SeeOther(_))
     }
 
-    /// True if it is possible whatever the register holds.
+    /// True for an unconditional write.
     fn is_blind(self) -> bool {
         matches!(self, Effect::Put(_))
     }
@@ -79,19 +79,19 @@ pub(super) struct Step {
     pub operation: usize,
 }
 
-/// How a search ended.
+/// The result of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SearchOutcome {
     /// There is a legal order.
     Legal,
-    /// There is none.
+    /// There is no legal order.
     Illegal,
     /// The limit was reached.
     NotDecided,
 }
 
-/// The steps of a key's well-formed operations, in the order in which they began. Those without any effect are left
-/// out: failed operations, and reads that were never answered.
+/// The steps of a key's well-formed operations, in invocation order. Omits those without effect: failed operations, and
+/// reads without a response.
 pub(super) fn steps(operations: &[&Operation]) -> Vec<Step> {
     let mut numbers: BTreeMap<&[u8], RegisterValue> = BTreeMap::new();
     for value in operations.iter().filter_map(|operation| reported(operation)) {
@@ -114,7 +114,7 @@ pub(super) fn steps(operations: &[&Operation]) -> Vec<Step> {
     steps
 }
 
-/// The value that an operation's answer or condition is about.
+/// The value that an operation's response or condition refers to.
 fn reported(operation: &Operation) -> Option<&[u8]> {
     match (&operation.call, &operation.outcome) {
         (Call::Read, Outcome::Done { answer: Answer::Value(value), .. }) => value.as_deref(),
@@ -145,7 +145,7 @@ fn effect(operation: &Operation, numbers: &BTreeMap<&[u8], RegisterValue>) -> Op
 
 /// A partial order of steps that is being extended.
 ///
-/// - Every answered step before `before` has happened, and of those from there on the ones in `ahead`.
+/// - Every completed step before `before` has happened, and of the later ones those in `ahead`.
 /// - `open` are the unknown steps that have happened; both lists are sorted.
 /// - `is_owed`: the last step was an unknown one, and the next must observe its effect.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -157,11 +157,11 @@ struct Configuration {
     is_owed: bool,
 }
 
-/// The steps, split by whether they were answered.
+/// The steps, split by whether they completed.
 struct Steps<'a> {
-    /// Answered, in the order in which they began.
+    /// Completed steps, in invocation order.
     answered: Vec<&'a Step>,
-    /// Not answered, in the same order.
+    /// Steps with an unknown outcome, in invocation order.
     unknown: Vec<&'a Step>,
 }
 
@@ -195,7 +195,7 @@ pub(super) fn search(steps: &[Step], configurations_max: usize) -> (SearchOutcom
     (SearchOutcome::Illegal, seen.len())
 }
 
-/// Configurations that may be visited, and those that were.
+/// The search budget and the part of it that was spent, in configurations.
 #[derive(Debug)]
 pub(super) struct Budget {
     configurations_max: usize,
@@ -248,7 +248,7 @@ impl Steps<'_> {
         self.push_unknown(now, limit_ns, &mut successors);
         for place in candidates {
             let effect = self.answered[place as usize].effect;
-            // An unknown step whose effect nobody observes need not have happened at all.
+            // An unknown step whose effect is never observed need not have happened at all.
             if now.is_owed && effect.is_blind() {
                 continue;
             }
@@ -259,8 +259,8 @@ impl Steps<'_> {
         successors
     }
 
-    /// The answered steps that may come next, and the earliest return time of those that remain: steps that began later
-    /// cannot come next.
+    /// The completed steps that may come next, and the earliest return time of those that remain: steps that began
+    /// later cannot come next.
     fn candidates(&self, now: &Configuration) -> (Vec<u32>, u64) {
         let mut places = Vec::new();
         let mut limit_ns = u64::MAX;
@@ -273,7 +273,7 @@ impl Steps<'_> {
             }
             if ahead.next_if_eq(&place).is_none() {
                 places.push(place);
-                limit_ns = limit_ns.min(step.returned_ns.expect("these are answered"));
+                limit_ns = limit_ns.min(step.returned_ns.expect("completed steps have a return time"));
             }
         }
         (places, limit_ns)
@@ -302,7 +302,7 @@ impl Steps<'_> {
         }
     }
 
-    /// The configuration after the answered step at `place`.
+    /// The configuration after the completed step at index `place`.
     fn happened(&self, now: &Configuration, place: u32, held: RegisterValue) -> Configuration {
         let mut next = now.clone();
         let sorted = next.ahead.binary_search(&place).expect_err("a step happens once");

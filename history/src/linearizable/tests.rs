@@ -1,4 +1,4 @@
-//! Legal and illegal histories by name, and both checks compared on thousands of tiny ones.
+//! Examples of legal and illegal histories. The submodules compare both checkers on thousands of tiny ones.
 
 mod agreement_of_both;
 mod one_bound;
@@ -7,7 +7,7 @@ use super::*;
 use crate::brute_force::brute_force;
 use crate::record::build::{create, delete, read, replace, set};
 
-/// The result; both checks must agree on tiny histories.
+/// Runs the checker, and compares it with the brute-force one on tiny histories.
 fn check(operations: &[Operation]) -> Vec<KeyFinding> {
     let findings = linearizable(operations, CONFIGURATIONS_MAX_DEFAULT);
     if operations.len() <= crate::brute_force::OPERATIONS_MAX {
@@ -30,7 +30,7 @@ fn window(operations: &[Operation]) -> Vec<String> {
 }
 
 #[test]
-fn one_client_after_the_other_passes() {
+fn sequential_history_passes() {
     assert_good(&[]);
     assert_good(&[
         read("k").at(0, 1).saw(None),
@@ -52,7 +52,7 @@ fn keys_and_vaults_are_independent() {
 }
 
 #[test]
-fn a_stale_read_is_found() {
+fn stale_read_is_detected() {
     let operations = [
         set("k", "a").at(0, 1).written(1),
         set("k", "b").at(2, 3).written(2),
@@ -69,7 +69,7 @@ fn a_stale_read_is_found() {
 }
 
 #[test]
-fn a_read_from_the_future_is_found_with_its_write() {
+fn read_from_the_future_is_reported_with_its_write() {
     let operations = [read("k").at(0, 1).saw(Some("a")), set("k", "a").at(2, 3).written(1)];
     assert_eq!(window(&operations).len(), 2);
     let unknown = [read("k").at(0, 1).saw(Some("a")), set("k", "a").at(2, 0).unknown()];
@@ -77,13 +77,13 @@ fn a_read_from_the_future_is_found_with_its_write() {
 }
 
 #[test]
-fn a_value_of_nobody_is_found() {
+fn unwritten_value_is_detected() {
     let reported = window(&[set("k", "a").at(0, 1).written(1), read("k").at(2, 3).saw(Some("z"))]);
     assert_eq!(reported.len(), 1, "{reported:?}");
 }
 
 #[test]
-fn reads_that_go_back_are_found() {
+fn non_monotonic_reads_are_detected() {
     let operations = [
         set("k", "a").at(0, 1).written(1),
         set("k", "b").at(2, 20).written(2),
@@ -94,7 +94,7 @@ fn reads_that_go_back_are_found() {
 }
 
 #[test]
-fn an_unknown_write_may_happen_late_or_never_but_once() {
+fn unknown_write_takes_effect_at_most_once() {
     let write = set("k", "a").at(0, 0).unknown();
     let other = set("k", "b").at(10, 11).written(1);
     assert_good(&[write.clone(), other.clone(), read("k").at(20, 21).saw(Some("b"))]);
@@ -128,13 +128,13 @@ fn unknown_operations_may_build_on_each_other() {
 }
 
 #[test]
-fn two_refusals_with_nothing_between_are_found() {
+fn failed_create_of_absent_key_is_detected() {
     let operations = [create("k", "a").at(0, 1).refused(), set("k", "b").at(2, 3).written(1)];
-    assert_eq!(window(&operations).len(), 1, "a refused creation of what nobody had made");
+    assert_eq!(window(&operations).len(), 1, "the creation failed although the key was absent");
 }
 
 #[test]
-fn the_window_names_vault_and_key_and_leaves_the_rest_out() {
+fn window_names_vault_and_key_and_is_minimal() {
     let mut operations = Vec::new();
     for i in 0..200u64 {
         let value = format!("v{i}");
@@ -151,7 +151,7 @@ fn the_window_names_vault_and_key_and_leaves_the_rest_out() {
         "{reported}"
     );
     assert!(reported.contains("to v149") && reported.contains("saw v149"), "{reported}");
-    assert!(reported.contains("v150"), "something shows that v149 was over: {reported}");
+    assert!(reported.contains("v150"), "the window shows that v149 was overwritten: {reported}");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn many_unknown_writes_are_decided_quickly() {
 }
 
 #[test]
-fn reads_that_fit_are_not_tried_in_every_order() {
+fn matching_reads_are_not_permuted() {
     // A dozen concurrent writes and their reads, and a read that only one late write explains.
     let mut operations: Vec<Operation> =
         (0..12).map(|i| set("k", &format!("v{i}")).at(0, 100).written(1)).collect();
@@ -187,7 +187,7 @@ fn reads_that_fit_are_not_tried_in_every_order() {
 }
 
 #[test]
-fn a_search_that_is_given_up_is_not_a_pass() {
+fn exhausted_budget_is_not_a_pass() {
     let mut operations: Vec<Operation> =
         (0..16).map(|i| set("k", &format!("v{i}")).at(0, 100).written(1)).collect();
     operations.extend((0..16).map(|i| read("k").at(0, 100).saw(Some(&format!("v{i}")))));
@@ -201,7 +201,7 @@ fn a_search_that_is_given_up_is_not_a_pass() {
 }
 
 #[test]
-fn records_that_cannot_be_are_found() {
+fn malformed_records_are_detected() {
     for operation in [
         set("k", "a").at(5, 4).written(1),
         set("k", "a").at(0, 1).refused(),

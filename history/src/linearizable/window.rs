@@ -1,9 +1,9 @@
-//! Shrinks a history without a legal order until it is readable.
+//! Minimizes a non-linearizable history to a readable counterexample.
 //!
-//! Owns the shrinking. Must never make a legal history illegal: operations are not dropped but relaxed, a read by
-//! ignoring its answer, a write by letting it happen at any time or never. If no order exists then, none existed
-//! before. In the end, relaxed writes are left out if no remaining operation refers to their value; since they might
-//! never have happened, there is no order without them either.
+//! Shrinking must not make a legal history illegal, so operations are relaxed instead of dropped: a read by ignoring
+//! its response, a write by letting it happen at any time or never. If no order exists then, none existed before.
+//! Finally, relaxed writes are omitted if no remaining operation refers to their value; since they might never have
+//! happened, there is no order without them either.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use super::search::{Budget, SearchOutcome, Step};
 use super::{Key, Window};
 
-/// How many unsuccessful searches use up a budget.
+/// Each search may use this fraction of the budget.
 const SEARCHES_MIN: usize = 4;
 
 /// The smallest subset of a key's steps that still has no order, in the order in which the operations began. Steps that

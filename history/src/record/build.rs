@@ -46,7 +46,7 @@ pub(crate) fn read(key: &str) -> OpenCall {
 }
 
 impl OpenCall {
-    /// When it began and returned; the return time counts only if it has an answer.
+    /// Sets the invocation and return times; the return time counts only if the operation completes.
     pub(crate) fn at(mut self, invoked_ns: u64, returned_ns: u64) -> OpenCall {
         self.operation.invoked_ns = invoked_ns;
         self.returned_ns = returned_ns;

@@ -20,7 +20,7 @@ struct Plan {
     reported: u8,
 }
 
-/// One change that falsifies a correct record.
+/// A mutation that falsifies a correct record.
 #[derive(Clone, Debug)]
 struct Lie {
     operation: Index,
@@ -143,7 +143,7 @@ fn check_counted(operations: &[Operation]) -> Vec<KeyFinding> {
 }
 
 #[test]
-fn what_a_register_did_passes_both_checks() {
+fn correct_register_passes_both_checkers() {
     proptest!(config(), |(plans in prop::collection::vec(plan(), 0..=OPERATIONS_MAX))| {
         let operations = run(&plans);
         prop_assert!(brute_force(&operations));
@@ -164,7 +164,7 @@ fn both_checks_agree_on_falsified_histories() {
         let findings = check_counted(&operations);
         prop_assert_eq!(findings.is_empty(), is_good, "{:?}", findings);
         if let [KeyFinding::NotLinearizable(window)] = &findings[..] {
-            // The window must be illegal by itself, and every answered part must be necessary.
+            // The window must be illegal on its own, and every completed operation in it must be necessary.
             prop_assert!(!brute_force(&window.operations), "{}", window);
             prop_assert!(window.operations.iter().all(|shown| operations.contains(shown)));
         }

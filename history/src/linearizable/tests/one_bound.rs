@@ -40,7 +40,7 @@ fn key_of(finding: &KeyFinding) -> &str {
 }
 
 #[test]
-fn many_bad_keys_share_one_bound_and_each_is_reported() {
+fn budget_is_shared_and_every_bad_key_is_reported() {
     const BOUND: usize = 100_000;
     const SETS: usize = 16;
     // One such key uses its whole budget, so a limit per key would cost that much for each of them.
@@ -82,7 +82,7 @@ fn many_bad_keys_share_one_bound_and_each_is_reported() {
 }
 
 #[test]
-fn what_easy_keys_leave_goes_to_the_hard_one() {
+fn budget_left_by_easy_keys_goes_to_hard_key() {
     let hard_key = hard("hard", 12);
     let needed = cost(&hard_key);
     assert!((FIRST_SEARCH_MAX * DEEPER..200_000).contains(&needed), "{needed}");
@@ -97,18 +97,18 @@ fn what_easy_keys_leave_goes_to_the_hard_one() {
     let [KeyFinding::NotDecided { configurations, .. }] = &findings[..] else {
         panic!("{findings:?}");
     };
-    assert!(*configurations > 0, "it had its looks");
+    assert!(*configurations > 0, "the key was searched");
 }
 
 #[test]
-fn a_window_that_is_cut_short_says_so() {
+fn window_reports_incomplete_minimization() {
     let operations = hard("k", 8);
     // Enough for the result, but each search for a window may have an eighth of that.
     let findings = linearizable(&operations, 4 * cost(&operations));
     let [KeyFinding::NotLinearizable(window)] = &findings[..] else { panic!("{findings:?}") };
     assert!(window.is_cut_short, "{window}");
     assert!(
-        window.to_string().contains("17 of 17 operations (fewer may say the same):"),
+        window.to_string().contains("17 of 17 operations (may not be minimal):"),
         "{window}"
     );
     let findings = linearizable(&operations, 1000 * cost(&operations));
@@ -117,13 +117,13 @@ fn a_window_that_is_cut_short_says_so() {
 }
 
 #[test]
-fn keys_that_are_only_named_are_called_not_linearizable_too() {
+fn unminimized_keys_are_reported_as_not_linearizable() {
     let operations: Vec<Operation> = ["k", "l", "m", "n"].into_iter().flat_map(stale).collect();
     let findings = linearizable(&operations, CONFIGURATIONS_MAX_DEFAULT);
     assert_eq!(findings.len(), 4);
     assert!(findings.iter().all(|found| found.to_string().starts_with("not linearizable: ")));
     assert_eq!(
         findings[3].to_string(),
-        "not linearizable: \"n\" of vault 1/2, 3 operations, not made smaller as other keys are"
+        "not linearizable: \"n\" of vault 1/2, 3 operations, not minimized"
     );
 }
