@@ -274,7 +274,7 @@ mod tests {
         assert!(!is_due(&deleted, Some(HOUR), 0));
         assert!(!is_due(&deleted, None, u64::MAX), "never");
         let timeless = row(VaultStatus::Deleted, 0);
-        assert!(!is_due(&timeless, Some(HOUR), u64::MAX), "nobody knows since when");
+        assert!(!is_due(&timeless, Some(HOUR), u64::MAX), "the deletion time is unknown");
     }
 
     #[test]

@@ -85,7 +85,7 @@ mod tests {
         assert_eq!(changing.nodes(), nodes(&[1, 2, 4, 5]));
         assert!(changing.has_majority_in_one(&nodes(&[1, 4])));
         assert!(!changing.has_majority(&nodes(&[1, 4])) && changing.has_majority(&nodes(&[1, 5])));
-        assert!(!changing.has_majority_in_one(&nodes(&[1])), "whatever it says");
+        assert!(!changing.has_majority_in_one(&nodes(&[1])), "one node is never a quorum");
         assert!(!changing.has_majority_in_one(&nodes(&[2, 4])), "they are in different sets");
     }
 
@@ -103,7 +103,7 @@ mod tests {
             }
             do_most_agree(asked, answers.len())
         };
-        assert!(asked(&[Some(true), None, Some(true)]).await, "one never answers");
+        assert!(asked(&[Some(true), None, Some(true)]).await, "one node never responds");
         assert!(!asked(&[Some(true), Some(false), Some(false)]).await);
         assert!(!asked(&[Some(true), Some(false)]).await);
         assert!(!asked(&[]).await);

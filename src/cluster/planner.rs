@@ -254,7 +254,7 @@ mod tests {
             term.goes_on(number, seen_at + Duration::from_secs(seconds), Duration::from_secs(900))
         };
         assert!(goes_on(7, 0) && goes_on(7, 449));
-        assert!(!goes_on(7, 450), "nodes were silent to it for as long");
+        assert!(!goes_on(7, 450), "the process was paused too long");
         assert!(!goes_on(8, 0), "others led meanwhile");
     }
 }

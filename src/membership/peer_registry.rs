@@ -156,7 +156,7 @@ mod tests {
         }
         assert_eq!(registry.unknown_peers_count(), UNKNOWN_NODES_MAX);
         registry.learn(entity(1));
-        assert_eq!(registry.unknown_peer(NodeId(1)), None, "it had to make room");
+        assert_eq!(registry.unknown_peer(NodeId(1)), None, "it was evicted");
         registry.learn(entity(999));
         let known = || registry.unknown_peer(NodeId(999)).map(|known| NodeEntity::clone(&known));
         assert_eq!(known(), Some(entity(999)));

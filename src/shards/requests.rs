@@ -60,7 +60,7 @@ pub async fn read_index(
     read_answer(time_max, |completion| shards.read(shard, deadline_ms, completion)).await
 }
 
-/// Waits until the index of a lease read is applied here. Errors like [`read_index`].
+/// Waits until the index of a lease read is applied locally. Errors like [`read_index`].
 pub async fn await_applied(
     shards: &ShardHandle,
     shard: ShardId,

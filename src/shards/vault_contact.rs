@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::Failure;
 
-/// Pause between checks while a request waits for the first probe.
+/// Poll interval while a request waits for the first probe.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Monitors the quorum contact of one vault for one request.

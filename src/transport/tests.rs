@@ -136,7 +136,7 @@ async fn unreachable_peer_is_reported_once_per_lane() {
 #[tokio::test]
 async fn full_data_queue_drops_data_but_not_control_messages() {
     let (first, second) = pair().await;
-    // Accepts connections but never answers, so that everything stays queued.
+    // Accepts connections but never responds, so that everything stays queued.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = silent.local_addr().expect("bound").to_string();
     first.book.set(NodeId(2), &address, Membership::Member(second.state.local().store));

@@ -230,7 +230,7 @@ fn partial_cache_ignores_stale_vault_lookup() {
     directory.learn_vault(7, vault_entity("1/1", 1, 4, "Active"));
     assert_eq!(known(&directory, "1/1"), format!("on 9 epoch {} Active", u64::MAX));
     directory.correct_vault(7, vault_entity("1/1", 1, 4, "Active"));
-    assert_eq!(known(&directory, "1/1"), "on 1 epoch 4 Active", "the other shard refused it");
+    assert_eq!(known(&directory, "1/1"), "on 1 epoch 4 Active", "the other shard rejected it");
 }
 
 #[test]

@@ -273,7 +273,7 @@ fn step_transfers_leadership_before_removing_leader() {
     view.progress[1].is_active = false;
     assert_eq!(next_step(&entity, &view, false), Some(Step::Transfer(ReplicaId(1011))));
     view.progress[0].is_active = false;
-    assert_eq!(next_step(&entity, &view, false), None, "nobody is there to take over");
+    assert_eq!(next_step(&entity, &view, false), None, "no transfer target is reachable");
 }
 
 #[test]

@@ -164,5 +164,5 @@ fn readiness_ignores_newly_created_shard() {
     cluster.replicas.remove(&ShardId(1));
     assert_eq!(cluster.report(0), (0, false));
     cluster.shards[1].epoch = 3;
-    assert_eq!(cluster.report(0), (1, true), "it was given here later, and is not here");
+    assert_eq!(cluster.report(0), (1, true), "the replica was assigned later and is missing");
 }

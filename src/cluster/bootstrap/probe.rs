@@ -63,7 +63,7 @@ pub(crate) struct Peers {
     stable: Option<(Vec<StoreId>, Instant)>,
     /// Addresses of nodes without the join secret, each logged once.
     passed_over: BTreeSet<String>,
-    /// The cluster of the held promise, and when its proposer last answered or the promise was first seen.
+    /// The cluster of the held promise, and when its proposer last responded or the promise was first seen.
     proposer: Option<(ClusterId, Instant)>,
 }
 

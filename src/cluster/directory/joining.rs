@@ -237,7 +237,7 @@ mod tests {
         assert_eq!([probe(0, false, 7), probe(4, false, 7), probe(8, false, 7)], [0, 4, 8]);
         assert_eq!([probe(9, true, 7), probe(10, false, 7), probe(12, false, 7)], [0, 0, 2]);
         assert_eq!([probe(13, false, 8), probe(15, false, 8)], [0, 2], "another term as leader");
-        assert_eq!([probe(21, false, 8), probe(22, false, 8)], [0, 1], "nobody looked in between");
+        assert_eq!([probe(21, false, 8), probe(22, false, 8)], [0, 1], "a gap between probes");
     }
 
     #[test]

@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(live.introduce(speaker(3, 2), at(2)), Introduction::Copy);
         assert!(live.hear(speaker(3, 1), at(9)));
         assert_eq!(live.introduce(speaker(3, 2), at(18)), Introduction::Copy, "heard 9 s ago");
-        assert!(!live.hear(speaker(3, 2), at(18)), "a refused one gives no sign of life");
+        assert!(!live.hear(speaker(3, 2), at(18)), "a rejected process is not tracked");
         assert_eq!(live.introduce(speaker(3, 2), at(19)), Introduction::Welcome);
         assert_eq!(
             live.introduce(speaker(3, 1), at(20)),
@@ -196,7 +196,7 @@ mod tests {
         let mut live = LiveStores::new(begin);
         let later = begin + Duration::from_secs(4);
         assert_eq!(live.silent_for(STORE, later), Duration::from_secs(4));
-        assert!(!live.hear(speaker(3, 1), later), "it has not introduced itself");
+        assert!(!live.hear(speaker(3, 1), later), "no handshake yet");
         assert_eq!(live.silent_for(STORE, later), Duration::from_secs(4));
         assert_eq!(live.introduce(speaker(3, 1), later), Introduction::Welcome);
         assert_eq!(live.silent_for(STORE, later), Duration::ZERO);

@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(rejections.count(&voters), 2);
         assert!(rejections.withdraw(StoreId([2; 16])));
         assert!(rejections.note(StoreId([1; 16]), RefusalReason::UnknownStore, now));
-        assert_eq!(rejections.count(&voters), 1, "not every refusal is for good");
+        assert_eq!(rejections.count(&voters), 1, "not every rejection is permanent");
     }
 
     #[test]

@@ -85,7 +85,7 @@ async fn next(stream: &mut Streaming<FetchResponse>) -> Option<Result<Piece, Fet
 async fn refusal(address: &str, request: FetchRequest) -> FetchRefusalReason {
     let mut stream = ask(address, request).await;
     let refused = next(&mut stream).await.expect("an answer").expect_err("refused");
-    assert!(next(&mut stream).await.is_none(), "a refusal ends the stream");
+    assert!(next(&mut stream).await.is_none(), "a rejection ends the stream");
     refused
 }
 
@@ -135,7 +135,7 @@ async fn fetch_resumes_in_another_fetcher() {
     let piece = next(&mut stream).await.expect("an answer").expect("a piece");
     staging.write(piece.file, piece.offset, &piece.data, &piece.digest).expect("written");
     drop((staging, stream));
-    until("the stream's place is free", || server.streams_open() == 0).await;
+    until("the stream is closed", || server.streams_open() == 0).await;
     let have = store.receive(&pair.manifest).expect("the same staging").next();
     assert!(have.is_some_and(|place| place > (0, 0)), "nothing was kept: {have:?}");
     let (fetcher, reported) = fetching(&pair, &address, fetch_limits());
@@ -150,18 +150,18 @@ async fn serve_makes_third_stream_wait() {
     let request: FetchRequest = question(&pair).into();
     let first = ask(&address, request.clone()).await;
     let second = ask(&address, request.clone()).await;
-    until("both hold a place", || server.streams_open() == 2).await;
+    until("both streams are open", || server.streams_open() == 2).await;
     assert_eq!(refusal(&address, request).await, FetchRefusalReason::Busy);
     assert!(!reported.progress.lock().is_empty());
     let wire = BreakingWire::to(address, u64::MAX).await;
     let (fetcher, fetched) = fetching(&pair, &wire.address, fetch_limits());
     fetcher.fetch(wish(&pair.manifest));
-    until("it has asked in vain", || wire.connections.load(Ordering::Relaxed) > 2).await;
+    until("the fetcher has retried", || wire.connections.load(Ordering::Relaxed) > 2).await;
     assert!(fetched.fetched.lock().is_empty());
     drop(first);
     assert_eq!(fetched.ends(1).await, [(SHARD, pair.manifest.id, true)]);
     drop(second);
-    until("every place is free", || server.streams_open() == 0).await;
+    until("all streams are closed", || server.streams_open() == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -186,7 +186,7 @@ async fn serve_closes_stream_of_stalled_receiver() {
     let (server, _, address) = serving(&pair, limits).await;
     let mut stream = ask(&address, question(&pair).into()).await;
     assert!(next(&mut stream).await.is_some_and(|piece| piece.is_ok()));
-    until("its place is free", || server.streams_open() == 0).await;
+    until("the stream is closed", || server.streams_open() == 0).await;
     // The queued chunks still arrive, then the stream ends, long before the end of the snapshot.
     let mut bytes = 0;
     while let Some(piece) = next(&mut stream).await {
@@ -233,7 +233,7 @@ async fn serve_closes_open_streams_on_shutdown() {
     until("the stream is open", || server.streams_open() == 1).await;
     server.close();
     assert!(next(&mut stream).await.is_none());
-    until("its place is free", || server.streams_open() == 0).await;
+    until("the stream is closed", || server.streams_open() == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -310,13 +310,13 @@ async fn fetch_is_dropped_from_queue_if_sender_discarded_snapshot() {
         FetchLimits { fetches_max: 1, hold_every: Duration::from_millis(20), ..fetch_limits() };
     let (fetcher, reported) = fetching(&pair, &address, limits);
     fetcher.fetch(wish(&pair.manifest));
-    until("the first one is under way", || server.streams_open() == 1).await;
+    until("the first fetch is running", || server.streams_open() == 1).await;
     let gone = variant(&pair.manifest, 7, 1);
     fetcher.fetch(wish(&gone));
     assert_eq!(reported.ends(1).await, [(gone.shard, gone.id, false)]);
     assert_eq!(fetcher.running(), 1);
     // A chunk takes minutes, yet the sender learns every second that the snapshot is still wanted.
-    until("the sender hears of it", || server_reported.progress.lock().len() >= 3).await;
+    until("the sender sees progress", || server_reported.progress.lock().len() >= 3).await;
     fetcher.close();
 }
 
@@ -333,16 +333,16 @@ async fn fetch_prioritizes_system_shard_and_newest_request() {
     let (fetcher, reported) = fetching(&pair, &address, limits);
     let asked = || sender.asked.lock().iter().map(|id| id[0]).collect::<Vec<_>>();
     fetcher.fetch(wish(&variant(&pair.manifest, 5, 1)));
-    until("the first one is under way", || asked() == [1]).await;
+    until("the first fetch is running", || asked() == [1]).await;
     for (shard, id) in [(7, 2), (0, 3), (5, 1), (7, 4)] {
         fetcher.fetch(wish(&variant(&pair.manifest, shard, id)));
     }
     assert_eq!(fetcher.running(), 1);
     // A newer snapshot for the shard in progress replaces the current fetch, and waits behind `_system`.
     fetcher.fetch(wish(&variant(&pair.manifest, 5, 6)));
-    until("the directory's is next", || asked() == [1, 3]).await;
+    until("`_system` is fetched next", || asked() == [1, 3]).await;
     fetcher.fetch(wish(&variant(&pair.manifest, 0, 7)));
-    until("the directory's newer one is next", || asked() == [1, 3, 7]).await;
+    until("the newer `_system` snapshot is next", || asked() == [1, 3, 7]).await;
     fetcher.close();
     until("nothing runs any more", || fetcher.running() == 0).await;
     fetcher.fetch(wish(&variant(&pair.manifest, 9, 9)));

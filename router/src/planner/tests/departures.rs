@@ -59,6 +59,6 @@ fn departure_is_allowed_for_all_when_cluster_stops() {
     let mut departures = Departures::default();
     assert!(may_leave(&cluster, &mut departures, 1));
     assert!(!may_leave(&cluster, &mut departures, 2), "node 3 still serves");
-    assert!(may_leave(&cluster, &mut departures, 3), "nobody is left who serves");
+    assert!(may_leave(&cluster, &mut departures, 3), "the whole cluster is stopping");
     assert!(may_leave(&cluster, &mut departures, 2));
 }

@@ -17,7 +17,7 @@ fn drain(nodes: &[u64]) -> PlanRequest {
 }
 
 fn refusal(cluster: &Cluster, request: &PlanRequest) -> PlanRefusal {
-    dry_run(&cluster.view(), request).expect_err("it is refused")
+    dry_run(&cluster.view(), request).expect_err("the request is rejected")
 }
 
 #[test]

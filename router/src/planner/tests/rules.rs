@@ -33,9 +33,9 @@ impl Cluster {
                 true => are_given_up,
                 false => change.add.len() == removed.len(),
             };
-            assert!(is_allowed, "they are exchanged, or nobody misses them: {change:?}");
+            assert!(is_allowed, "learners are replaced or dispensable: {change:?}");
         }
-        assert!(shard.id != ShardId::SYSTEM || !staying.is_empty(), "nobody signs: {change:?}");
+        assert!(shard.id != ShardId::SYSTEM || !staying.is_empty(), "no previous voter stays: {change:?}");
         let old = shard.replicas.iter().filter(|one| match shard.is_changing() {
             true => one.in_old_set,
             false => one.in_new_set,

@@ -81,7 +81,7 @@ fn split_repeats_until_no_node_benefits() {
     cluster.wait(110);
     assert_eq!(cluster.planned_split(), Some(1));
     cluster.settings.split_writes = None;
-    assert_eq!(cluster.planned_split(), None, "nobody asked for it");
+    assert_eq!(cluster.planned_split(), None, "splits are disabled");
     cluster.settings.split_writes = Some(1001);
     assert_eq!(cluster.planned_split(), None, "it takes fewer writes");
     cluster.settings.split_writes = Some(500);
@@ -113,7 +113,7 @@ fn split_is_skipped_if_it_relieves_no_node() {
     cluster.wait(700);
     let load = cluster.reports.load(ShardId(1));
     assert_eq!(load.dominant_vault(), Some(VaultRef::new(2, 1)));
-    assert_eq!(cluster.planned_split(), None, "one vault takes most of it");
+    assert_eq!(cluster.planned_split(), None, "one vault dominates");
 
     let mut cluster = one_busy_shard(&[500, 500]);
     cluster.vaults.clear();

@@ -184,7 +184,7 @@ fn lost_nodes_with_only_learners_can_be_decommissioned() {
     let refused = dry_run(&cluster.view(), &PlanRequest::Drain(lost.clone())).unwrap_err();
     assert_eq!(refused, PlanRefusal::ShardChanging { shard: ShardId(0) }, "they may be cut off");
     let granted =
-        dry_run(&cluster.view(), &PlanRequest::Decommission(lost)).expect("who asks knows");
+        dry_run(&cluster.view(), &PlanRequest::Decommission(lost)).expect("loss is confirmed");
     assert_eq!(written(&granted.changes), ["0: 4 5 -> , LostIncoming"]);
 }
 

@@ -57,14 +57,14 @@ fn promise_is_abandoned_only_if_no_member_can_have_adopted_it() {
     assert_eq!(next_step(&held), waits, "it was there a moment ago");
     held.is_proposer_gone = true;
     held.silent_founders = 1;
-    assert_eq!(next_step(&held), waits, "another founder may have adopted it");
+    assert_eq!(next_step(&held), waits, "another initial member may have adopted it");
     held.silent_founders = 0;
     assert_eq!(next_step(&held), Step::Abandon);
     held.peers[0].cluster = Some(ClusterId([7; 16]));
     assert_eq!(next_step(&held), Step::Complete);
     let mut own = view(1, 3, &[2, 3]);
     (own.promise, own.is_proposer_gone) = (Some(genesis(7, &[1, 2, 3])), true);
-    assert_eq!(next_step(&own), Step::Drive, "the proposer itself goes on");
+    assert_eq!(next_step(&own), Step::Drive, "the proposer itself continues");
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn promise_is_resumed_completed_or_released() {
     other.peers[1].cluster = Some(ClusterId([7; 16]));
     assert_eq!(next_step(&other), Step::Complete);
     other.peers[1].cluster = Some(ClusterId([8; 16]));
-    assert_eq!(next_step(&other), Step::Release, "a founder is elsewhere for good");
+    assert_eq!(next_step(&other), Step::Release, "an initial member is in another cluster");
     other.peers.remove(0);
     other.peers[0].cluster = None;
     let name = "n1".to_owned();
