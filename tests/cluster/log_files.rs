@@ -204,11 +204,11 @@ fn assert_refusals(monitor: &Monitor, size: u64) {
     let cases = beyond.iter().map(|file| (file.as_str(), 404, "too few for this tile"));
     let malformed = [
         ("tile/0/1", 400, "in groups of three digits"),
-        ("tile/64/000", 400, "from 0 to 63"),
-        ("tile/0/000.p/256", 400, "from 1 to 255"),
-        ("tile/0/000.p/044", 400, "from 1 to 255"),
-        ("tile/data/000", 400, "from 0 to 63"),
-        ("checkpoints", 400, "a log has checkpoint"),
+        ("tile/64/000", 400, "must be 0 to 63"),
+        ("tile/0/000.p/256", 400, "must be 1 to 255"),
+        ("tile/0/000.p/044", 400, "must be 1 to 255"),
+        ("tile/data/000", 400, "must be 0 to 63"),
+        ("checkpoints", 400, "log file must be checkpoint"),
     ];
     for (file, status, reason) in cases.chain(malformed) {
         let answer = monitor.get(file);

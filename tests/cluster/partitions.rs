@@ -193,7 +193,7 @@ async fn stalled_vault_move_ends_watches_and_is_reported_as_an_outage() {
     assert_why(&end_of(blocks).await, Code::Unavailable, "WRONG_SHARD");
     let said = operator.says("ledger-admin vault-status --namespace frozen --vault 1", 11);
     assert!(said.contains("WRITES UNAVAILABLE: the vault is frozen by a move"), "{said}");
-    let stalled = "a vault move is stalled, 1 vault takes no writes";
+    let stalled = "a vault move is stalled, 1 vault does not accept writes";
     operator.eventually_says("ledger-admin cluster-status", 11, stalled).await;
 
     points.set("").await;

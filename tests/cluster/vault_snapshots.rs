@@ -133,7 +133,7 @@ async fn by_the_tool(cluster: &Cluster, tool: &Tool, vault: VaultRef) {
     let bytes = std::fs::read(path).unwrap();
     std::fs::write(&taken, &bytes[..bytes.len() - 40]).unwrap();
     std::fs::copy(VaultSnapshotManifest::path(path), VaultSnapshotManifest::path(&taken)).unwrap();
-    tool.refuses("import -n 1 -v 2 taken.jsonl", 2, &["its manifest says"]);
+    tool.refuses("import -n 1 -v 2 taken.jsonl", 2, &["its manifest"]);
 }
 
 async fn are_refused(cluster: &Cluster, vault: VaultRef) {
