@@ -9,7 +9,7 @@ use std::time::Duration;
 use ledger_proto::convert::ConvertError;
 use ledger_proto::convert::ids::CLIENT_SECRET;
 use ledger_router::Target;
-use ledger_router::planner::PlanRefusal;
+use ledger_router::planner::PlanBlocker;
 use ledger_types::access::{AccessScope, Permission, Role};
 use ledger_types::limits::{
     CLIENT_ID_BYTES_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PAGE_ITEMS_MAX, PAGE_TOKEN_BYTES_MAX,
@@ -80,7 +80,7 @@ pub enum Failure {
     FeatureLevelTooLow,
     /// The planner rejected a change to nodes or shards.
     #[error(transparent)]
-    ChangeRefused(#[from] PlanRefusal),
+    ChangeRefused(#[from] PlanBlocker),
     #[error("transaction not found in block {height}, which has {count} transactions")]
     NoSuchTransaction { height: u64, count: u64 },
     #[error("unknown health check service {0:?}")]
@@ -111,15 +111,15 @@ pub enum Failure {
     NotReady { what: String },
     #[error("the node is draining")]
     Draining,
-    #[error(
-        "the outcome of the write is unknown; retry with the same idempotency key or sequence"
-    )]
+    #[error("the outcome of the write is unknown; retry with the same idempotency key or sequence")]
     OutcomeUnknown,
     #[error("the node is overloaded: too many requests in flight")]
     Overloaded,
     #[error("connection exceeded its share of the request memory limit ({max} bytes)")]
     NoMemory { max: u64 },
-    #[error("namespace {namespace} exceeded the rate limit of {max} operations per second on this node")]
+    #[error(
+        "namespace {namespace} exceeded the rate limit of {max} operations per second on this node"
+    )]
     RateLimited {
         namespace: NamespaceId,
         max: u64,
@@ -151,9 +151,7 @@ pub enum Failure {
         max: u64,
     },
     /// The stream hit its idle timeout. All earlier requests got a response.
-    #[error(
-        "the stream was idle for {STREAM_IDLE_MS_MAX} ms; open a new one to continue"
-    )]
+    #[error("the stream was idle for {STREAM_IDLE_MS_MAX} ms; open a new one to continue")]
     IdleStream,
     #[error("the stream was not read for {STREAM_IDLE_MS_MAX} ms; open a new one to continue")]
     UnreadStream,
@@ -163,7 +161,7 @@ pub enum Failure {
     #[error(
         "the response exceeds {max} bytes; request less data, or raise the limit with the metadata {ANSWER_BYTES}"
     )]
-    BeyondClient { max: u64 },
+    ClientLimitExceeded { max: u64 },
     #[error("client_id requires its secret in the metadata {CLIENT_SECRET}")]
     WrongClientSecret,
     #[error(
@@ -199,7 +197,7 @@ pub enum Failure {
     #[error(
         "a quorum of shard {shard} lacks disk space for new data; deletions are still accepted"
     )]
-    NoRoom { shard: ShardId },
+    ShardDiskFull { shard: ShardId },
     /// The method is in the published API, but this implementation provides the function in another way.
     #[error("{method} is not offered: {why}")]
     NotOffered {
@@ -280,7 +278,7 @@ impl Failure {
     }
 
     /// Converts an unknown outcome into a retryable error. Only for idempotent requests.
-    pub fn or_ask_again(self, what: &str) -> Failure {
+    pub fn into_retryable(self, what: &str) -> Failure {
         match self {
             Failure::OutcomeUnknown => Failure::not_ready(format!("{what}; retry the request")),
             failure => failure,
@@ -293,7 +291,7 @@ impl Failure {
     }
 
     /// Returns true for transient failures, after which an idempotent request should be retried.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         self.is_stale_route()
             || matches!(
                 self,

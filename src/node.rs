@@ -44,7 +44,7 @@ use crate::shards::leadership::drain_leadership;
 use crate::signing::quarantine::QuarantineError;
 
 /// How long a stopping node waits for the latest commit index of its shards. A heartbeat arrives at least this often.
-const COMMIT_NEWS_TIME: Duration = Duration::from_millis(300);
+const COMMIT_INDEX_WAIT: Duration = Duration::from_millis(300);
 /// Timeout for leadership transfers during shutdown.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(2);
 /// Timeout for draining open requests during shutdown.
@@ -179,7 +179,7 @@ async fn serve(
         cluster = %established.identity.cluster, node = established.identity.node.0,
         "node is serving; Raft is running for all local shards"
     );
-    let ending = until_it_ends(&mut signals, &peers, (&mut server, &mut http)).await;
+    let ending = wait_for_shutdown(&mut signals, &peers, (&mut server, &mut http)).await;
     if ending.is_ok() {
         info!("stopping node");
         slot.enter(Stage::Draining);
@@ -196,13 +196,13 @@ async fn serve(
     http.abort();
     running.stop().await?;
     // Everything is durable; the next start continues to reclaim disk space.
-    store.stop_rewriting();
+    store.cancel_compactions();
     info!("node stopped");
     ending
 }
 
 /// Waits for a stop signal. Errors if the node fails first.
-async fn until_it_ends<G, H>(
+async fn wait_for_shutdown<G, H>(
     signals: &mut StopSignals,
     peers: &PeerState,
     (grpc, http): (&mut JoinHandle<G>, &mut JoinHandle<H>),
@@ -284,7 +284,7 @@ async fn leave(context: &NodeContext) {
     drain_leadership(&context.shards, TRANSFER_TIME_MAX, |_| true).await;
     // A follower learns from the next heartbeat that its last entries are committed. Without it, the local replica of a
     // shard that is idle after the restart would stay behind.
-    tokio::time::sleep(COMMIT_NEWS_TIME).await;
+    tokio::time::sleep(COMMIT_INDEX_WAIT).await;
     wait_to_leave(context).await;
 }
 
@@ -297,7 +297,10 @@ async fn wait_to_leave(context: &NodeContext) {
     }
     // Otherwise, shards that prefer this node would transfer leadership back within seconds.
     context.eligibility.step_down();
-    info!(seconds_max = time_max.as_secs(), "delaying shutdown until no shard needs this node for its quorum");
+    info!(
+        seconds_max = time_max.as_secs(),
+        "delaying shutdown until no shard needs this node for its quorum"
+    );
     match tokio::time::timeout(time_max, context.reporter.leave_granted()).await {
         Ok(()) => info!("no shard needs this node for its quorum any more"),
         Err(_) => warn!("timed out waiting for a safe shutdown; shards may lose their quorum"),

@@ -7,6 +7,6 @@
 
 mod chaos;
 mod cluster;
-#[path = "../client/tests/support/mod.rs"]
+#[path = "../client/tests/support.rs"]
 mod support;
 mod tool;

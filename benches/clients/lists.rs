@@ -25,7 +25,9 @@ const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 pub(crate) async fn measure(client: &Client, relationships: u64) -> Result<(), Failure> {
     if relationships < PER_RESOURCE || !relationships.is_multiple_of(PER_RESOURCE) {
-        return Err(format!("the number of relationships must be a multiple of {PER_RESOURCE}").into());
+        return Err(
+            format!("the number of relationships must be a multiple of {PER_RESOURCE}").into()
+        );
     }
     let namespace = client.ensure_namespace("lists").await?;
     let (vault, _) = client.create_vault(namespace).await?;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ledger_cli::process::{READY_TIME_MAX, free_ports};
+use ledger_cli::process::{READY_TIMEOUT, free_ports};
 use ledger_peers_core::workload::{Action, PRELOAD_OPERATIONS_MAX, RELATION, Reply, Request};
 use ledger_types::Operation;
 
@@ -100,7 +100,7 @@ impl Etcd {
 /// Waits until every member serves, and returns the leader's address.
 async fn wait_for_leader(members: &mut [Member]) -> Result<String, Failure> {
     let began = Instant::now();
-    while began.elapsed() < READY_TIME_MAX {
+    while began.elapsed() < READY_TIMEOUT {
         for member in &mut *members {
             if let Some(status) = member.child.try_wait()? {
                 let log = fs::read_to_string(&member.log_file)?;
@@ -116,7 +116,7 @@ async fn wait_for_leader(members: &mut [Member]) -> Result<String, Failure> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Err(format!("etcd has no leader after {READY_TIME_MAX:?}").into())
+    Err(format!("etcd has no leader after {READY_TIMEOUT:?}").into())
 }
 
 async fn is_leader(connection: &mut Connection) -> Result<bool, Failure> {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ledger_cli::process::{self, READY_TIME_MAX, Server};
+use ledger_cli::process::{self, READY_TIMEOUT, Server};
 use ledger_cli::vaults::make_vault;
 use ledger_client::Consistency::Linearizable;
 use ledger_client::{
@@ -111,7 +111,7 @@ async fn wait_for_balanced_leaders(client: &Client, servers: &[Server]) -> Resul
         if counts.iter().sum::<usize>() == total && counts.iter().all(|n| even_share.contains(n)) {
             return Ok(());
         }
-        if began.elapsed() > READY_TIME_MAX {
+        if began.elapsed() > READY_TIMEOUT {
             return Err(format!("leaders are not balanced: {counts:?} of {total} shards").into());
         }
         tokio::time::sleep(POLL_INTERVAL).await;

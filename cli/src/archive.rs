@@ -19,7 +19,7 @@ use ledger_types::{Digest, VaultRef};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use content::{Content, Item, operation};
-pub(crate) use read::{Fault, Part, Snapshot, cluster_keys, place_keys, place_of, read};
+pub(crate) use read::{Fault, Part, Snapshot, cluster_keys, place_of, read, vault_metadata_keys};
 pub(crate) use write::SnapshotWriter;
 
 /// Archive format version. No other version is read or written.
@@ -69,7 +69,7 @@ pub(crate) struct Manifest {
 #[serde(deny_unknown_fields)]
 pub(crate) struct VaultSummary {
     /// Identity and settings of the vault.
-    pub(crate) place: VaultPlace,
+    pub(crate) place: VaultMetadata,
     pub(crate) blocks: u64,
     /// Hash of the last block.
     pub(crate) block_hash: String,
@@ -83,7 +83,7 @@ pub(crate) struct VaultSummary {
 /// Identity and settings of a vault in the source cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct VaultPlace {
+pub(crate) struct VaultMetadata {
     pub(crate) namespace: u64,
     /// The namespace's name; empty for `_system`.
     pub(crate) name: String,
@@ -95,7 +95,7 @@ pub(crate) struct VaultPlace {
     pub(crate) next_vault: u64,
 }
 
-impl VaultPlace {
+impl VaultMetadata {
     pub(crate) fn vault_ref(&self) -> VaultRef {
         VaultRef::new(self.namespace, self.vault)
     }
@@ -155,7 +155,9 @@ impl Chain {
         let previous_hash = self.tip.map_or(Digest::ZERO, |(hash, _)| hash);
         let (height, vault) = (self.size(), self.vault);
         if (header.vault, header.height, header.previous_hash) != (vault, height, previous_hash) {
-            return Err(format!("vault {vault}: block {height} does not follow the previous block"));
+            return Err(format!(
+                "vault {vault}: block {height} does not follow the previous block"
+            ));
         }
         let hash = header.block_hash();
         self.log.append(hash, |_, _, _| {});

@@ -40,7 +40,9 @@ pub(crate) fn format_of(
         _ => None,
     };
     let format = given.or_else(by_name).or(is_stream.then_some(FileFormat::Jsonl));
-    format.ok_or_else(|| Failure::failed("cannot infer the format from the file name; specify --format"))
+    format.ok_or_else(|| {
+        Failure::failed("cannot infer the format from the file name; specify --format")
+    })
 }
 
 /// Reads the progress file of a transfer, or returns `None` if there is none. Fails if it is unreadable or malformed.

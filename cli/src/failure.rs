@@ -87,7 +87,7 @@ impl fmt::Display for Failure {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Failure {
-        if error.is_verification_refusal() {
+        if error.is_verification_failure() {
             return Failure::refused(&error);
         }
         if let ClientError::Config(what) = &error
@@ -153,10 +153,12 @@ fn next_step(error: &ClientError) -> Option<&'static str> {
         (_, Some(Reason::NotCosigned | Reason::DiskSpaceLow | Reason::NotReady)) => {
             Some("`cluster-status` shows which nodes are unhealthy")
         }
-        (_, Some(Reason::VaultUnavailable)) => Some("`vault-status` shows which nodes serve the vault"),
-        (_, Some(Reason::WrongClientSecret)) => {
-            Some("set --state-dir to the directory with this client's secret, or use a different --client-id")
+        (_, Some(Reason::VaultUnavailable)) => {
+            Some("`vault-status` shows which nodes serve the vault")
         }
+        (_, Some(Reason::WrongClientSecret)) => Some(
+            "set --state-dir to the directory with this client's secret, or use a different --client-id",
+        ),
         _ => None,
     }
 }
@@ -167,7 +169,7 @@ fn unreachable(error: &ClientError) -> Option<&str> {
         ClientError::Unreachable { address, .. } => Some(address),
         ClientError::DeadlineExceeded { last: Some(last), .. }
         | ClientError::OutcomeUnknown(last)
-        | ClientError::RetryBudgetSpent { last, .. } => unreachable(last),
+        | ClientError::RetryBudgetExhausted { last, .. } => unreachable(last),
         _ => None,
     }
 }

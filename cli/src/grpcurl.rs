@@ -122,7 +122,8 @@ fn parse(arguments: &[String]) -> Result<Options, CallError> {
             "max-time" => {
                 let seconds = value().and_then(|text| text.parse().ok());
                 let time = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-                options.time_max = Some(time.ok_or_else(|| usage("-max-time needs a number of seconds"))?);
+                options.time_max =
+                    Some(time.ok_or_else(|| usage("-max-time needs a number of seconds"))?);
             }
             _ => return Err(usage(&format!("unsupported option {argument}"))),
         }
@@ -193,7 +194,10 @@ async fn services(channel: &Channel) -> Result<Vec<String>, CallError> {
             names.sort();
             Ok(names)
         }
-        _ => Err(CallError::NotDescribed("the service list".to_owned(), "unexpected response".to_owned())),
+        _ => Err(CallError::NotDescribed(
+            "the service list".to_owned(),
+            "unexpected response".to_owned(),
+        )),
     }
 }
 

@@ -38,7 +38,7 @@ use std::sync::LazyLock;
 
 use ledger_client::cluster_health as health;
 #[cfg(test)]
-use ledger_client::{ClientError, NodeAnswer};
+use ledger_client::{ClientError, NodeStatusResult};
 
 use crate::args::Arguments;
 use crate::command_line::CommandLine;
@@ -98,6 +98,7 @@ fn execute(mut arguments: Arguments) -> Result<(), Failure> {
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
     let runtime = runtime.worker_threads(threads).enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::system("failed to start the async runtime", &error))?;
+    let runtime =
+        runtime.map_err(|error| Failure::system("failed to start the async runtime", &error))?;
     runtime.block_on(arguments.command.run(&arguments.global))
 }

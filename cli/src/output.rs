@@ -84,7 +84,10 @@ pub(crate) fn document(json: &Value) {
 
 /// Prompts for confirmation of a permanent deletion. Fails if the user declines or there is no terminal.
 pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
-    confirm_final(&format!("this permanently deletes {what}"), &format!("Delete {what} permanently?"))
+    confirm_final(
+        &format!("this permanently deletes {what}"),
+        &format!("Delete {what} permanently?"),
+    )
 }
 
 /// Prompts for confirmation of an irreversible action. Fails if the user declines, or, with `meaning` in the error, if

@@ -24,11 +24,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 
 /// Timeout for a process to become ready.
-pub const READY_TIME_MAX: Duration = Duration::from_secs(60);
+pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a process to exit after SIGTERM.
 pub const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const HTTP_TIME_MAX: Duration = Duration::from_secs(2);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of trailing log bytes to include in errors.
 const LOG_TAIL_BYTES: u64 = 4_000;
 /// Ports are chosen below the system's ephemeral range, so that a stopped node's port is still free when it starts
@@ -192,7 +192,8 @@ impl Server {
         let path = &self.spec.log_file;
         let opened = OpenOptions::new().create(true).append(true).mode(0o600).open(path);
         let log = opened.map_err(ProcessError::system(format!("open {}", path.display())))?;
-        let copy = log.try_clone().map_err(ProcessError::system("duplicate the log file descriptor"))?;
+        let copy =
+            log.try_clone().map_err(ProcessError::system("duplicate the log file descriptor"))?;
         // A separate process group, so that this process decides which terminal signals to forward.
         let spawned = self.spec.command().stdout(log).stderr(copy).process_group(0).spawn();
         let doing = format!("start {}", self.spec.binary.display());
@@ -285,7 +286,7 @@ impl Server {
 
     /// Fetches a path from its HTTP listener; returns status and body.
     pub async fn http_get(&self, path: &str) -> io::Result<(u16, String)> {
-        let answer = tokio::time::timeout(HTTP_TIME_MAX, http_get(self.spec.http_addr, path));
+        let answer = tokio::time::timeout(HTTP_TIMEOUT, http_get(self.spec.http_addr, path));
         answer.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
@@ -330,7 +331,7 @@ pub async fn start_all(specs: Vec<ServerSpec>) -> Result<Vec<Server>, ProcessErr
     let started: Result<Vec<Server>, ProcessError> = specs.into_iter().map(Server::start).collect();
     let mut servers = started?;
     for server in &mut servers {
-        server.wait_ready(READY_TIME_MAX).await?;
+        server.wait_ready(READY_TIMEOUT).await?;
     }
     Ok(servers)
 }

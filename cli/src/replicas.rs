@@ -58,7 +58,7 @@ pub enum ReplicaError {
     #[error("DIVERGED: {0}")]
     Diverged(String),
     #[error("replicas did not converge within {waited:?}: {difference}")]
-    NotLevel { waited: Duration, difference: String },
+    NotConverged { waited: Duration, difference: String },
 }
 
 /// A client for the local replicas of one node.
@@ -174,7 +174,7 @@ impl Replica {
 
 /// Waits until all nodes have the same latest block of each vault, and returns those blocks. Fails immediately if two
 /// nodes have different blocks at the same height. There must be no concurrent writes.
-pub async fn wait_level(
+pub async fn wait_converged(
     replicas: &[Replica],
     vaults: &[VaultRef],
     within: Duration,
@@ -194,7 +194,7 @@ pub async fn wait_level(
             };
             let waited = begun.elapsed();
             if waited >= within {
-                return Err(ReplicaError::NotLevel { waited, difference });
+                return Err(ReplicaError::NotConverged { waited, difference });
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

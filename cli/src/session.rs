@@ -13,7 +13,7 @@ use crate::names::{self, NamespaceChoice, VaultName};
 use crate::{files, stdio};
 
 /// Timeout for checking whether a numeric ID is also a namespace name.
-pub(crate) const NAME_LOOKUP_TIME: Duration = Duration::from_secs(1);
+pub(crate) const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Builds the client configuration from the global options.
 pub(crate) fn config(global: &GlobalOptions) -> ClientConfig {
@@ -89,7 +89,7 @@ pub(crate) async fn namespace(client: &Client, text: &str) -> Result<NamespaceId
         NamespaceChoice::Id(id) => Ok(id),
         NamespaceChoice::Name(name) => Ok(client.namespace_by_name(name).await?.id),
         NamespaceChoice::Either(id) => {
-            match client.with_deadline(NAME_LOOKUP_TIME).namespace_by_name(text).await {
+            match client.with_deadline(NAME_LOOKUP_TIMEOUT).namespace_by_name(text).await {
                 Ok(named) => only_one(id, named.id),
                 Err(_) => Ok(id),
             }

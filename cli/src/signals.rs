@@ -14,7 +14,8 @@ impl Termination {
     /// Installs the handlers. From then on these signals no longer kill the process.
     pub(crate) fn listen() -> Result<Termination, Failure> {
         let listen = |kind| {
-            signal(kind).map_err(|error| Failure::system("failed to install signal handlers", &error))
+            signal(kind)
+                .map_err(|error| Failure::system("failed to install signal handlers", &error))
         };
         let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
         Ok(Termination { interrupt: listen(interrupt)?, terminate: listen(terminate)? })

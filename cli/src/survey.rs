@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-pub(crate) use ledger_client::NodeAnswer;
+pub(crate) use ledger_client::NodeStatusResult;
 use ledger_client::{Client, ClientError};
 use tokio::time::{sleep, timeout};
 
@@ -15,17 +15,19 @@ use crate::session;
 const TIME_MAX: Duration = Duration::from_millis(1_600);
 /// Head start for the leader of `_system` before all nodes are queried. Without it, every request would fan out to all
 /// nodes.
-const LEADER_TIME: Duration = Duration::from_millis(200);
+const LEADER_HEDGE_DELAY: Duration = Duration::from_millis(200);
 
 /// Outcome of a request to the leader of `_system`.
 pub(crate) enum Answered<T> {
     Leader(T),
     /// The leader's error, and the statuses of the other nodes.
-    Others(ClientError, Vec<NodeAnswer>),
+    Others(ClientError, Vec<NodeStatusResult>),
 }
 
 /// Queries every configured node, and every node discovered from the responses. Fails if no node responds.
-pub(crate) async fn ask_all(global: &GlobalOptions) -> Result<(Client, Vec<NodeAnswer>), Failure> {
+pub(crate) async fn query_all_nodes(
+    global: &GlobalOptions,
+) -> Result<(Client, Vec<NodeStatusResult>), Failure> {
     let client = Client::unconnected(session::config(global))?;
     let answers = client.ask_nodes(global.deadline.min(TIME_MAX)).await;
     Ok((client, heard(answers)?))
@@ -53,8 +55,8 @@ where
         }
     };
     let others = async {
-        sleep(LEADER_TIME).await;
-        Ok::<_, T>(client.ask_nodes(time_max.saturating_sub(LEADER_TIME)).await)
+        sleep(LEADER_HEDGE_DELAY).await;
+        Ok::<_, T>(client.ask_nodes(time_max.saturating_sub(LEADER_HEDGE_DELAY)).await)
     };
     match tokio::try_join!(leader, others) {
         Err(answer) => Ok(Answered::Leader(answer)),
@@ -63,7 +65,7 @@ where
 }
 
 /// Fails if no node responded.
-fn heard(answers: Vec<NodeAnswer>) -> Result<Vec<NodeAnswer>, Failure> {
+fn heard(answers: Vec<NodeStatusResult>) -> Result<Vec<NodeStatusResult>, Failure> {
     match answers.iter().find_map(|one| Some((one, one.status.as_ref().err()?))) {
         Some((first, error)) if answers.iter().all(|one| one.status.is_err()) => {
             Err(Failure::failed(format!(

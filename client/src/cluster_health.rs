@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use ledger_proto::v1;
 use serde_json::{Value, json};
 
-use crate::client::survey::NodeAnswer;
+use crate::client::survey::NodeStatusResult;
 #[cfg(test)]
 use crate::error::ClientError;
 
@@ -115,7 +115,7 @@ impl NodeHealth {
 
 impl ClusterHealth {
     /// Aggregates the responses of all nodes.
-    pub fn of(answers: &[NodeAnswer]) -> ClusterHealth {
+    pub fn of(answers: &[NodeStatusResult]) -> ClusterHealth {
         let statuses: Vec<&v1::GetStatusResponse> =
             answers.iter().filter_map(|one| one.status.as_ref().ok()).collect();
         let nodes = nodes(&statuses);
@@ -379,8 +379,7 @@ mod tests {
         assert!(code == 0 && said.ends_with(alone), "{said}");
         // Shard 1 has lost its majority; `_system` and shard 2 have theirs.
         let five: &[&[u64]] = &[&[1, 2, 3, 4, 5], &[1, 4, 5], &[1, 2, 3]];
-        let lost =
-            "DEGRADED: 1 of 2 shards has no majority, 3 vaults do not accept writes. Do not stop a node.";
+        let lost = "DEGRADED: 1 of 2 shards has no majority, 3 vaults do not accept writes. Do not stop a node.";
         assert_eq!(headline(5, &[4, 5], five), (11, lost.to_owned()));
         let (code, said) = headline(5, &[4], five);
         assert!(code == 10 && said.contains("node 3 is unreachable"), "{said}");
@@ -477,7 +476,11 @@ mod tests {
         let diverged = changed(&[0], |status| status.groups[1].diverged_vaults = 1);
         assert_reported(diverged, 11, "on the leader, node 0, 1 vault does not accept writes");
         let stalled = changed(&[1], |status| status.shards[1].stalled_vaults = 2);
-        assert_reported(stalled, 11, "shard 1: a vault move is stalled, 2 vaults do not accept writes");
+        assert_reported(
+            stalled,
+            11,
+            "shard 1: a vault move is stalled, 2 vaults do not accept writes",
+        );
         let recovering = changed(&[1], |status| status.shards[1].is_recovering = true);
         assert_reported(recovering, 11, "until the quorum recovery ends, 3 vaults");
         let all_in = |state| changed(&[0, 1, 2], |one| one.node.as_mut().unwrap().set_state(state));
@@ -521,7 +524,7 @@ mod tests {
         let mut all = answers(11, &[3], &[&[1, 2, 3]]);
         let node = v1::NodeSummary { name: "new".to_owned(), ..v1::NodeSummary::default() };
         let status = v1::GetStatusResponse { node: Some(node), ..Default::default() };
-        all.push(NodeAnswer { address: "x:1".to_owned(), status: Ok(status) });
+        all.push(NodeStatusResult { address: "x:1".to_owned(), status: Ok(status) });
         let health = ClusterHealth::of(&all);
         let names: Vec<&str> = health.nodes.iter().map(|node| node.name.as_str()).collect();
         assert_eq!(names, ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "new"]);

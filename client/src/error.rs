@@ -154,7 +154,7 @@ pub enum ClientError {
     OutcomeUnknown(#[source] Box<ClientError>),
     /// This client's shared retry budget is exhausted.
     #[error("retry budget exhausted; last error: {last}")]
-    RetryBudgetSpent {
+    RetryBudgetExhausted {
         #[source]
         last: Box<ClientError>,
         /// The call is a write and may have taken effect.
@@ -163,16 +163,14 @@ pub enum ClientError {
     #[error("response field {0} is missing or malformed")]
     Malformed(&'static str),
     /// A watch repeatedly received blocks out of order.
-    #[error(
-        "watch of vault {vault} skipped blocks: expected height {expected}, received {found}"
-    )]
+    #[error("watch of vault {vault} skipped blocks: expected height {expected}, received {found}")]
     WatchGap { vault: VaultRef, expected: u64, found: u64 },
     /// The state directory is unusable.
     #[error("{}: {source}", path.display())]
     State { path: PathBuf, source: std::io::Error },
     /// A file in the state directory is corrupt.
     #[error("{} is corrupt: {what}", path.display())]
-    StateDamaged { path: PathBuf, what: String },
+    StateCorrupt { path: PathBuf, what: String },
     #[error(
         "no trust bundle is configured; provide a trust file, or enable trust on first use with a state directory"
     )]
@@ -183,7 +181,9 @@ pub enum ClientError {
     NamespaceAbsent(String),
     #[error("the list has more than {max} items")]
     ListTooLong { max: usize },
-    #[error("failed to store the checkpoint of vault {0}: too many concurrent updates by other readers")]
+    #[error(
+        "failed to store the checkpoint of vault {0}: too many concurrent updates by other readers"
+    )]
     CheckpointContended(VaultRef),
     /// A trust rule, signature or proof failed verification.
     #[error(transparent)]
@@ -242,7 +242,9 @@ pub enum VerificationError {
 fn evidence_text(evidence: &Option<PathBuf>) -> String {
     match evidence {
         Some(path) => format!("; both signed checkpoints are saved in {}", path.display()),
-        None => "; the signed checkpoints were not saved because there is no state directory".to_owned(),
+        None => {
+            "; the signed checkpoints were not saved because there is no state directory".to_owned()
+        }
     }
 }
 
@@ -272,7 +274,7 @@ impl ClientError {
     pub fn reason(&self) -> Option<&Reason> {
         match self {
             ClientError::Server(error) => Some(&error.reason),
-            ClientError::OutcomeUnknown(last) | ClientError::RetryBudgetSpent { last, .. } => {
+            ClientError::OutcomeUnknown(last) | ClientError::RetryBudgetExhausted { last, .. } => {
                 last.reason()
             }
             ClientError::DeadlineExceeded { last, .. } => last.as_ref()?.reason(),
@@ -285,13 +287,13 @@ impl ClientError {
         match self {
             ClientError::OutcomeUnknown(_) => true,
             ClientError::DeadlineExceeded { outcome_unknown, .. }
-            | ClientError::RetryBudgetSpent { outcome_unknown, .. } => *outcome_unknown,
+            | ClientError::RetryBudgetExhausted { outcome_unknown, .. } => *outcome_unknown,
             _ => false,
         }
     }
 
     /// True if a response failed verification.
-    pub fn is_verification_refusal(&self) -> bool {
+    pub fn is_verification_failure(&self) -> bool {
         matches!(self, ClientError::Verification(_))
     }
 }

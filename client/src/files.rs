@@ -68,7 +68,8 @@ impl AtomicFile {
             }
             created => (created?, true),
         };
-        let busy = || io::Error::new(ErrorKind::ResourceBusy, "another process is writing to the file");
+        let busy =
+            || io::Error::new(ErrorKind::ResourceBusy, "another process is writing to the file");
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => busy(),
             TryLockError::Error(error) => error,

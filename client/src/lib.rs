@@ -54,17 +54,17 @@ pub use client::key_history::{HistoryEnd, KeyHistory, KeyVersion};
 pub use client::list::{Entity, EntityPages, ListOptions, Page, RelationshipPages, ResourcePages};
 pub use client::maintenance::{RemovalScope, VaultSnapshot};
 pub use client::moves::VaultMove;
-pub use client::read::{BatchReadAnswer, Block, ReadAnswer, Tip};
+pub use client::read::{BatchReadValues, Block, ReadAnswer, Tip};
 pub use client::receipts::ReceiptProof;
 pub use client::restore::BlockBytes;
-pub use client::survey::NodeAnswer;
+pub use client::survey::NodeStatusResult;
 pub use client::verified_get::VerifiedGet;
 pub use client::verified_list::{CompleteList, VerifiedPages};
 pub use client::watch::{BlockNotice, BlockWatch};
 pub use client::watch_changes::{ChangeNotice, ChangeOptions, ChangeWatch};
 pub use config::{ClientConfig, ClientGuard, TrustSource};
 pub use error::{ClientError, RejectionCode, ServerError, VerificationError, WriteRejection};
-pub use ledger_proof::VerifiedAnswer as ProvedValues;
+pub use ledger_proof::VerifiedReadResult as ProvedValues;
 pub use ledger_proof::{
     Query, SavedProof, SavedProofError, VerifiedItems, VerifiedProof, VerifiedTransaction,
     VerifiedValues,

@@ -26,11 +26,11 @@ use crate::transaction::{WriteAck, answered, write_ack, write_request};
 use crate::transport::Transport;
 use crate::transport::attempt::Failure;
 use crate::transport::nodes::Node;
-use crate::transport::progress::{CallAnswer, CallKind, Charge, Progress};
+use crate::transport::progress::{CallKind, CallResponse, Charge, Progress};
 use link::Link;
 
 /// Failures of writes to one vault within this interval count as one event, and are charged to the retry budget once.
-const SAME_EVENT: Duration = Duration::from_millis(10);
+const FAILURE_COALESCE_WINDOW: Duration = Duration::from_millis(10);
 /// Maximum vaults whose last failure is tracked. The map is cleared when it is full.
 const VAULTS_MAX: usize = 4_096;
 /// How long writes fall back to unary calls after a node or a proxy rejects a stream.
@@ -62,7 +62,7 @@ pub struct WritePipeline(Arc<OpenPipeline>);
 /// A submitted write. Dropping this does not cancel the write; it only discards the outcome.
 #[derive(Debug)]
 pub struct PendingWrite {
-    answer: oneshot::Receiver<Result<CallAnswer<v1::WriteResponse>, ClientError>>,
+    answer: oneshot::Receiver<Result<CallResponse<v1::WriteResponse>, ClientError>>,
 }
 
 /// A write between its attempts.
@@ -72,7 +72,7 @@ struct Entry {
     progress: Box<Progress>,
     /// When the current attempt times out.
     until: Instant,
-    reply: oneshot::Sender<Result<CallAnswer<v1::WriteResponse>, ClientError>>,
+    reply: oneshot::Sender<Result<CallResponse<v1::WriteResponse>, ClientError>>,
     when_dropped: WhenDropped,
     _room: (OwnedSemaphorePermit, OwnedSemaphorePermit),
 }
@@ -201,14 +201,14 @@ impl Entry {
         self.when_dropped == WhenDropped::Cancel && self.reply.is_closed()
     }
 
-    fn finish(self, outcome: Result<CallAnswer<v1::WriteResponse>, ClientError>) {
+    fn finish(self, outcome: Result<CallResponse<v1::WriteResponse>, ClientError>) {
         // The caller may have stopped waiting.
         let _ = self.reply.send(outcome);
     }
 
     fn answered(self, answer: v1::WriteResponse) {
-        let earlier_may_happen = self.progress.may_have_happened;
-        self.finish(Ok(CallAnswer { answer, earlier_may_happen }));
+        let earlier_may_commit = self.progress.may_have_happened;
+        self.finish(Ok(CallResponse { answer, earlier_may_commit }));
     }
 }
 
@@ -290,7 +290,10 @@ impl PipelineState {
         let Some(vault) = vault else { return Charge::Full };
         let now = Instant::now();
         let mut failures = self.failures.lock();
-        if failures.get(&vault).is_some_and(|last| now.duration_since(*last) < SAME_EVENT) {
+        if failures
+            .get(&vault)
+            .is_some_and(|last| now.duration_since(*last) < FAILURE_COALESCE_WINDOW)
+        {
             return Charge::Paid;
         }
         if failures.len() >= VAULTS_MAX {

@@ -62,7 +62,9 @@ pub enum VaultSnapshotFault {
     /// The manifest is malformed, or in a format unknown to this build.
     #[error("failed to parse manifest: {0}")]
     Manifest(String),
-    #[error("file size mismatch: the file has {found} bytes, but its manifest specifies {reported}")]
+    #[error(
+        "file size mismatch: the file has {found} bytes, but its manifest specifies {reported}"
+    )]
     Length { found: u64, reported: u64 },
     #[error("the file's SHA-256 does not match its manifest")]
     Digest,

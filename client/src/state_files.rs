@@ -48,7 +48,7 @@ pub(crate) fn read_bounded(path: &Path) -> Result<Option<Vec<u8>>, ClientError> 
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         let what = format!("file is larger than {FILE_BYTES_MAX} bytes");
-        return Err(ClientError::StateDamaged { path: path.to_owned(), what });
+        return Err(ClientError::StateCorrupt { path: path.to_owned(), what });
     }
     Ok(Some(bytes))
 }

@@ -11,7 +11,7 @@ use ledger_types::{Operation, Outcome, TxId, VaultRef};
 use prost::Message as _;
 
 use crate::error::{ClientError, RejectionCode, WriteRejection};
-use crate::transport::progress::CallAnswer;
+use crate::transport::progress::CallResponse;
 use crate::wire::wire_vault;
 
 /// A committed write.
@@ -70,16 +70,16 @@ pub(crate) fn batch_request(
 
 /// The result of a write, given its response and its earlier attempts.
 pub(crate) fn answered<R>(
-    answered: CallAnswer<R>,
+    answered: CallResponse<R>,
     parse: fn(R) -> Result<WriteAck, ClientError>,
 ) -> Result<WriteAck, ClientError> {
-    let CallAnswer { answer, earlier_may_happen } = answered;
-    parse(answer).map_err(|error| finalize(error, earlier_may_happen))
+    let CallResponse { answer, earlier_may_commit } = answered;
+    parse(answer).map_err(|error| finalize(error, earlier_may_commit))
 }
 
 /// Turns a failed condition into an unknown outcome if an earlier attempt may still take effect. The cluster
 /// deduplicates only committed transactions, so it evaluates that attempt's conditions again when it arrives.
-fn finalize(error: ClientError, earlier_may_happen: bool) -> ClientError {
+fn finalize(error: ClientError, earlier_may_commit: bool) -> ClientError {
     let is_final = match &error {
         ClientError::Rejected(rejection) => matches!(
             rejection.code,
@@ -87,7 +87,7 @@ fn finalize(error: ClientError, earlier_may_happen: bool) -> ClientError {
         ),
         _ => true,
     };
-    if is_final || !earlier_may_happen {
+    if is_final || !earlier_may_commit {
         return error;
     }
     ClientError::OutcomeUnknown(Box::new(error))

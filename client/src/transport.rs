@@ -28,7 +28,7 @@ use attempt::{Failure, NextStep, reported_leader, reported_leader_of};
 use identity::Identity;
 use leaders::{Leaders, Route};
 use nodes::{Node, Nodes};
-use progress::{CallAnswer, CallKind, Charge, Progress};
+use progress::{CallKind, CallResponse, Charge, Progress};
 use retry::{Backoff, Budget, Pauses, RetryPolicy};
 
 /// Maximum leader hints that one call follows without backoff, so that two nodes that point at each other cannot cause
@@ -78,7 +78,7 @@ impl Transport {
     }
 
     /// The same transport for long-running calls: a single attempt may use the whole deadline.
-    pub(crate) fn for_long_work(&self) -> Transport {
+    pub(crate) fn for_long_call(&self) -> Transport {
         Transport { attempt_max: self.deadline, ..self.clone() }
     }
 
@@ -134,7 +134,7 @@ impl Transport {
         method: Method<Q, R>,
         kind: CallKind,
         request: Bytes,
-    ) -> Result<CallAnswer<R>, ClientError> {
+    ) -> Result<CallResponse<R>, ClientError> {
         self.resume(method, &mut self.begin(kind), request).await
     }
 
@@ -144,7 +144,7 @@ impl Transport {
         method: Method<Q, R>,
         progress: &mut Progress,
         request: Bytes,
-    ) -> Result<CallAnswer<R>, ClientError> {
+    ) -> Result<CallResponse<R>, ClientError> {
         let send = |node: Arc<Node>, limit| {
             let body = request.clone();
             async move { node.call(method, body, limit, false).await }
@@ -152,8 +152,8 @@ impl Transport {
         let response = self.attempts(progress, send).await?;
         let (shard, leader) = reported_leader(response.metadata());
         self.leaders().learn(progress.kind.route, shard, leader);
-        let earlier_may_happen = progress.may_have_happened;
-        Ok(CallAnswer { answer: response.into_inner(), earlier_may_happen })
+        let earlier_may_commit = progress.may_have_happened;
+        Ok(CallResponse { answer: response.into_inner(), earlier_may_commit })
     }
 
     /// Opens a response stream, with retries. Once it is open, the caller handles failures.
@@ -197,12 +197,13 @@ impl Transport {
         method: Method<Q, R>,
         address: &str,
         request: &Q,
-        stays_there: bool,
+        no_forward: bool,
     ) -> Result<R, ClientError> {
         let node = self.nodes().get_or_add(address);
-        let node = node.ok_or_else(|| ClientError::Config(format!("invalid address {address:?}")))?;
+        let node =
+            node.ok_or_else(|| ClientError::Config(format!("invalid address {address:?}")))?;
         let limit = self.attempt_max.min(self.deadline);
-        let attempt = node.call(method, request.encode_to_vec().into(), limit, stays_there);
+        let attempt = node.call(method, request.encode_to_vec().into(), limit, no_forward);
         let outcome = tokio::time::timeout(limit, attempt).await.unwrap_or(Err(Failure::TimedOut));
         let response = outcome.map_err(|failure| failure.into_error(node.address()))?;
         Ok(response.into_inner())
@@ -250,7 +251,7 @@ impl Transport {
             async move { answer.await.unwrap_or(Err(Failure::TimedOut)) }
         };
         let mut first = pin!(ask(&node));
-        if kind.effect != Effect::Reads || node.has_answered() {
+        if kind.effect != Effect::Reads || node.has_responded() {
             return (node, first.await);
         }
         if let Ok(outcome) = tokio::time::timeout(HEDGE_AFTER, &mut first).await {
@@ -264,7 +265,7 @@ impl Transport {
         let outcome = tokio::select! {
             outcome = &mut first => outcome,
             outcome = ask(&other) => match outcome {
-                Err(failure) if failure.is_node_trouble() => first.await,
+                Err(failure) if failure.is_node_failure() => first.await,
                 outcome => {
                     nodes.failed(&node);
                     return (other, outcome);
@@ -301,7 +302,7 @@ impl Transport {
         let leader = leaders.lookup(progress.kind.route);
         let leader = leader.filter(|leader| Some(&**leader) != avoid);
         let leader = leader.and_then(|leader| nodes.get_or_add(&leader));
-        match leader.filter(|node| !nodes.is_resting(node)) {
+        match leader.filter(|node| !nodes.is_backing_off(node)) {
             Some(node) => node,
             None => nodes.next(avoid, progress.kind.effect != Effect::Reads),
         }
@@ -317,14 +318,14 @@ impl Transport {
     ) -> Result<(), ClientError> {
         let (nodes, leaders) = (self.nodes(), self.leaders());
         let kind = progress.kind;
-        if failure.is_node_trouble() {
+        if failure.is_node_failure() {
             leaders.forget(kind.route, node.address());
         }
         match &failure {
             Failure::NotConnected(_) | Failure::Broken(_) if charge == Charge::Full => {
                 nodes.failed(node);
             }
-            Failure::TimedOut if !node.has_answered() => nodes.failed(node),
+            Failure::TimedOut if !node.has_responded() => nodes.failed(node),
             Failure::NotConnected(_) | Failure::Broken(_) | Failure::TimedOut => {}
             Failure::Refused(error) => {
                 leaders.forget(kind.route, node.address());
@@ -335,7 +336,7 @@ impl Transport {
         let next = failure.next(kind.effect);
         let writes = kind.effect != Effect::Reads;
         progress.may_have_happened |= writes && failure.may_have_happened();
-        let says_why = failure.says_why();
+        let has_server_reason = failure.has_server_reason();
         let error = failure.into_error(node.address());
         if next == NextStep::GiveUp {
             return Err(progress.give_up(error));
@@ -343,10 +344,13 @@ impl Transport {
         let now = Instant::now();
         if charge == Charge::Full && !self.shared.budget.take(now) {
             let outcome_unknown = progress.may_have_happened;
-            return Err(ClientError::RetryBudgetSpent { last: Box::new(error), outcome_unknown });
+            return Err(ClientError::RetryBudgetExhausted {
+                last: Box::new(error),
+                outcome_unknown,
+            });
         }
         // A server's reason is more informative than a later timeout or connection error.
-        if says_why || progress.last.is_none() {
+        if has_server_reason || progress.last.is_none() {
             progress.last = Some(Box::new(error));
         }
         progress.failed_at = Some(node.address().into());

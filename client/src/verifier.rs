@@ -26,7 +26,7 @@ use crate::error::{ClientError, VerificationError};
 use crate::reason::Reason;
 use crate::transport::Transport;
 use checkpoint_store::{CheckpointStore, LogMemory, StoreOutcome};
-use question::{ProofQuestion, ProvedAnswer, ReadQuestion};
+use question::{KeyReadRequest, ProofRequest, ProvedResponse};
 use trust::TrustStore;
 
 /// Maximum attempts when other readers of the same log keep storing a checkpoint first.
@@ -45,7 +45,7 @@ pub(crate) struct Verifier {
 
 /// A verified response whose checkpoint has been stored.
 #[derive(Debug)]
-pub(crate) struct CheckedAnswer<Q: ProofQuestion> {
+pub(crate) struct CheckedResponse<Q: ProofRequest> {
     pub(crate) proof: Q::Proof,
     pub(crate) answer: Q::Answer,
     /// Duration of the verification, without fetching.
@@ -93,16 +93,16 @@ impl Verifier {
 
     /// Sends a request, verifies the response, and stores its checkpoint (on disk if there is a state directory). Also
     /// returns the trusted signers that were used.
-    pub(crate) async fn prove<Q: ProofQuestion>(
+    pub(crate) async fn prove<Q: ProofRequest>(
         &self,
         transport: &Transport,
         vault: VaultRef,
         question: &Q,
-    ) -> Result<(CheckedAnswer<Q>, Arc<VaultTrust>), ClientError> {
+    ) -> Result<(CheckedResponse<Q>, Arc<VaultTrust>), ClientError> {
         let bundle = self.bundle(transport).await?;
         match self.prove_under(transport, &bundle, vault, question).await {
             // The voters of `_system` may have changed since the bundle was created.
-            Err(error) if is_about_voters(&error) => {
+            Err(error) if may_be_stale_voters(&error) => {
                 match self.trust.follow(transport, &bundle).await? {
                     Some(newer) => self.prove_under(transport, &newer, vault, question).await,
                     None => Err(error),
@@ -113,17 +113,17 @@ impl Verifier {
     }
 
     /// [`Verifier::prove`] under one trust bundle.
-    async fn prove_under<Q: ProofQuestion>(
+    async fn prove_under<Q: ProofRequest>(
         &self,
         transport: &Transport,
         bundle: &TrustBundle,
         vault: VaultRef,
         question: &Q,
-    ) -> Result<(CheckedAnswer<Q>, Arc<VaultTrust>), ClientError> {
+    ) -> Result<(CheckedResponse<Q>, Arc<VaultTrust>), ClientError> {
         if let Some(voters) = self.cached_trust(vault)? {
             match self.checked(transport, bundle, &voters, question).await {
                 // Voters may have changed since they were learned; they are fetched once more.
-                Err(error) if is_about_voters(&error) => {}
+                Err(error) if may_be_stale_voters(&error) => {}
                 answered => return Ok((answered?, voters)),
             }
         }
@@ -180,7 +180,7 @@ impl Verifier {
                 }
                 ref unfinished => unfinished.keys(),
             };
-            let question = ReadQuestion::latest(&keys);
+            let question = KeyReadRequest::latest(&keys);
             let (read, proved) = self.checked(transport, bundle, system, &question).await?.answer;
             search = search.accept(&proved.values)?.ok_or(ClientError::VaultAbsent(vault))?;
             oldest_time = oldest_time.min(proved.block.counted.oldest_time);
@@ -189,13 +189,13 @@ impl Verifier {
     }
 
     /// Fetches and verifies a response and stores its checkpoint, retrying if another reader stores one first.
-    async fn checked<Q: ProofQuestion>(
+    async fn checked<Q: ProofRequest>(
         &self,
         transport: &Transport,
         bundle: &TrustBundle,
         trust: &VaultTrust,
         question: &Q,
-    ) -> Result<CheckedAnswer<Q>, ClientError> {
+    ) -> Result<CheckedResponse<Q>, ClientError> {
         let vault = trust.origin.vault;
         let log = self.checkpoints.log(&bundle.domain, vault);
         for race in 0..RACES_MAX {
@@ -227,11 +227,11 @@ impl Verifier {
                 VerifyError::Fork(_) | VerifyError::Behind { .. } => lost().unwrap_or(error),
                 other => other,
             });
-            let ProvedAnswer { answer, checkpoint } =
+            let ProvedResponse { answer, checkpoint } =
                 held.map_err(|error| self.refused(vault, error))?;
             let check_time = began.elapsed();
             if is_stored(&log, known, checkpoint).await? {
-                return Ok(CheckedAnswer { proof, answer, check_time });
+                return Ok(CheckedResponse { proof, answer, check_time });
             }
         }
         Err(ClientError::CheckpointContended(vault))
@@ -279,7 +279,7 @@ async fn is_stored(
 }
 
 /// True for errors that a membership change or a new log epoch could explain.
-fn is_about_voters(error: &ClientError) -> bool {
+fn may_be_stale_voters(error: &ClientError) -> bool {
     let ClientError::Verification(error) = error else { return false };
     matches!(
         **error,
@@ -289,6 +289,7 @@ fn is_about_voters(error: &ClientError) -> bool {
 
 fn unix_seconds() -> Result<u64, ClientError> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now = now.map_err(|_| ClientError::Config("the system clock is set before 1970".to_owned()))?;
+    let now =
+        now.map_err(|_| ClientError::Config("the system clock is set before 1970".to_owned()))?;
     Ok(now.as_secs())
 }

@@ -362,7 +362,7 @@ async fn retry_budget_is_shared_across_calls() {
     let client = Client::connect(settings).await.unwrap();
     node.writes.answer(|_, _| Err(refusal(Code::Unavailable, "NO_LEADER", &[], Some(1))));
     let error = client.write(VAULT, set("key")).await.unwrap_err();
-    assert!(matches!(error, ClientError::RetryBudgetSpent { outcome_unknown: false, .. }));
+    assert!(matches!(error, ClientError::RetryBudgetExhausted { outcome_unknown: false, .. }));
     assert_eq!(node.writes.count(), 4);
     client.write(VAULT, set("key")).await.unwrap_err();
     assert_eq!(node.writes.count(), 5);

@@ -57,7 +57,7 @@ impl Scene {
         words: &str,
     ) {
         let error = outcome.expect_err(words);
-        assert!(error.is_verification_refusal(), "{error}");
+        assert!(error.is_verification_failure(), "{error}");
         assert!(error.to_string().contains(words), "`{error}` does not say `{words}`");
         assert_eq!(&self.remembered(), before, "{words}");
     }
@@ -151,7 +151,10 @@ async fn receipt_must_match_requested_transaction() {
     let foreign = neighbour.receipt(2, 1, None);
     let lies: Vec<(&str, Lie)> = vec![
         // One byte of the transaction, after its ID: the operation, or the client.
-        ("invalid inclusion proof for the transaction", Box::new(|receipt| receipt.transaction[20] ^= 1)),
+        (
+            "invalid inclusion proof for the transaction",
+            Box::new(|receipt| receipt.transaction[20] ^= 1),
+        ),
         ("for a different transaction", Box::new(move |receipt| *receipt = other.clone())),
         (
             "block header has height 3, expected 2",
@@ -170,10 +173,7 @@ async fn receipt_must_match_requested_transaction() {
         ("proof for the transaction", Box::new(move |receipt| receipt.path.clone_from(&path))),
         ("proof for the transaction", Box::new(|receipt| receipt.path.push(Digest::ZERO))),
         ("proof for the block header", Box::new(|receipt| receipt.block.header.tx_count = 4)),
-        (
-            "proof for the block header",
-            Box::new(|receipt| receipt.block.header.tx_root.0[3] ^= 1),
-        ),
+        ("proof for the block header", Box::new(|receipt| receipt.block.header.tx_root.0[3] ^= 1)),
         ("checkpoint belongs to log", Box::new(move |receipt| *receipt = foreign.clone())),
     ];
     for (words, lie) in lies {
@@ -198,7 +198,11 @@ async fn receipt_from_forked_log_is_rejected() {
         forked.commit(&[entity("config", b"{}")]);
     }
     let honest = std::mem::replace(&mut *scene.cluster.vault.lock(), forked);
-    scene.assert_refused(&before, scene.receipt(1, 0).await, "FORK detected in the log of vault 7/9");
+    scene.assert_refused(
+        &before,
+        scene.receipt(1, 0).await,
+        "FORK detected in the log of vault 7/9",
+    );
     scene.assert_refused(&before, scene.reader.extend_checkpoint(VAULT).await, "FORK");
     let list = scene.list(everything()).await;
     scene.assert_refused(&before, list, "FORK");
@@ -228,7 +232,7 @@ async fn checkpoint_is_stored_only_if_consistent() {
     lie(|answer| answer.path.push(Digest::ZERO.into()));
     scene.assert_refused(&before, extend().await, "FORK");
     lie(|answer| answer.note.as_mut().unwrap()[40] ^= 1);
-    assert!(extend().await.unwrap_err().is_verification_refusal());
+    assert!(extend().await.unwrap_err().is_verification_failure());
     lie(|answer| answer.note = None);
     assert!(matches!(extend().await, Err(ClientError::Malformed("note"))));
     lie(|answer| answer.path = vec![Digest::ZERO.into(); 66]);
@@ -306,7 +310,11 @@ async fn historical_read_must_match_requested_height() {
     lie(Box::new(move |read| read.items.clone_from(&items)));
     scene.assert_refused(&before, read(2).await, "proof of key 0");
     lie(Box::new(move |read| read.items[0].value.clone_from(&values[0].value)));
-    scene.assert_refused(&before, read(2).await, "value of key 0 does not match its committed hash");
+    scene.assert_refused(
+        &before,
+        read(2).await,
+        "value of key 0 does not match its committed hash",
+    );
     lie(Box::new(|read| read.items[0].value = None));
     scene.assert_refused(&before, read(2).await, "key 0 is present but has no value");
     scene.cluster.serve(&scene.node);
@@ -362,10 +370,18 @@ async fn list_rejects_incomplete_or_forged_pages() {
     let empty = whole(&scene.cluster.vault.lock(), b"\x02", 4);
     let lies: Vec<(usize, &str, Lie)> = vec![
         (0, "invalid list proof: computed root does not match", Box::new(omit)),
-        (0, "invalid list proof: computed root does not match", Box::new(move |page| *page = stray.clone())),
+        (
+            0,
+            "invalid list proof: computed root does not match",
+            Box::new(move |page| *page = stray.clone()),
+        ),
         (0, "invalid list proof", Box::new(move |page| *page = narrower.clone())),
         (0, "invalid list proof", Box::new(move |page| *page = empty.clone())),
-        (0, "does not match its committed hash", Box::new(|page| page.values[1] = b"forged".to_vec())),
+        (
+            0,
+            "does not match its committed hash",
+            Box::new(|page| page.values[1] = b"forged".to_vec()),
+        ),
         (0, "1 values for 2 new leaves", Box::new(|page| drop(page.values.pop()))),
         (0, "3 values for 2 new leaves", Box::new(|page| page.values.push(Vec::new()))),
         (

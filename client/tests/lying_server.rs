@@ -113,7 +113,7 @@ impl Scene {
         let before = remembered(self.state.path());
         let read = reader.verified_get(VAULT, &[key()], VerifiedOptions::default()).await;
         let error = read.expect_err("a forged response must be rejected");
-        assert!(error.is_verification_refusal(), "{error}");
+        assert!(error.is_verification_failure(), "{error}");
         assert!(error.to_string().contains(words), "`{error}` does not say `{words}`");
         assert_eq!(remembered(self.state.path()), before, "{words}");
         match error {
@@ -179,7 +179,7 @@ async fn read_rejects_checkpoint_below_min_height() {
     let wanted = VerifiedOptions { min_height: 5, ..VerifiedOptions::default() };
     let error = scene.reader.verified_get(VAULT, &[key()], wanted).await.unwrap_err();
     assert!(error.to_string().contains("ends at height 1, below the minimum height 5"), "{error}");
-    assert!(error.is_verification_refusal());
+    assert!(error.is_verification_failure());
     scene.assert_truth_is_believed(b"{}").await;
 }
 
@@ -191,7 +191,8 @@ async fn read_rejects_proof_from_other_vault() {
     neighbour.commit(&set(b"{}"));
     let foreign = neighbour.read(&[key()], None);
     scene.repeat(&foreign);
-    let log = "checkpoint belongs to log test.ledger/ns/7/vault/8/0, expected test.ledger/ns/7/vault/9/0";
+    let log =
+        "checkpoint belongs to log test.ledger/ns/7/vault/8/0, expected test.ledger/ns/7/vault/9/0";
     scene.assert_refused(log).await;
     let block = foreign.block.clone();
     scene.lie(move |read| {
@@ -217,7 +218,8 @@ async fn read_rejects_other_cluster_or_log_epoch() {
     let mine = Origin { domain: scene.trust.domain.clone(), vault: VAULT, log_epoch: 0 };
     // A different cluster domain is rejected, not stored as a new log, even though the same key signs.
     *scene.cluster.vault.lock() = vault(Origin { domain: "new.ledger".to_owned(), ..mine.clone() });
-    let log = "checkpoint belongs to log new.ledger/ns/7/vault/9/0, expected test.ledger/ns/7/vault/9/0";
+    let log =
+        "checkpoint belongs to log new.ledger/ns/7/vault/9/0, expected test.ledger/ns/7/vault/9/0";
     scene.assert_refused(log).await;
     // The same for a log of another epoch, which may have lost blocks.
     *scene.cluster.vault.lock() = vault(Origin { log_epoch: 1, ..mine.clone() });
@@ -347,14 +349,14 @@ async fn read_rejects_forged_presence() {
     let absent = read().await.unwrap();
     assert!(matches!(absent.values(), [VerifiedValue::Absent]));
     let refused = |error: ClientError, words: &str| {
-        assert!(error.is_verification_refusal() && error.to_string().contains(words), "{error}");
+        assert!(error.is_verification_failure() && error.to_string().contains(words), "{error}");
     };
     scene.lie(|read| read.items[0].value = Some(b"yes".to_vec()));
     refused(read().await.unwrap_err(), "key 0 is absent but has a value");
     let items = granted.clone();
     scene.lie(move |read| read.items.clone_from(&items));
     let error = read().await.unwrap_err();
-    assert!(error.is_verification_refusal(), "{error}");
+    assert!(error.is_verification_failure(), "{error}");
     scene.lie(move |read| {
         read.items.clone_from(&granted);
         read.items[0].proof.leaf_key = StateKey::entity("not-granted").as_bytes().to_vec();

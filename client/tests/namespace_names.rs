@@ -45,7 +45,7 @@ impl Scene {
             Ok(v1::VerifiedGetResponse { package: package.clone(), height: 0 })
         });
         let error = self.client.verified_namespace_id("acme").await.unwrap_err();
-        assert!(error.is_verification_refusal(), "{error}");
+        assert!(error.is_verification_failure(), "{error}");
         error.to_string()
     }
 }

@@ -185,13 +185,17 @@ async fn checkpoints_are_persisted_unless_disabled() {
     // A later client with this state directory detects the rollback.
     *cluster.vault.lock() = Log::new(VAULT);
     let error = read(&settings).await.unwrap_err();
-    assert!(error.is_verification_refusal(), "{error}");
+    assert!(error.is_verification_failure(), "{error}");
     settings.state_dir = None;
     let error = read(&settings).await.unwrap_err();
     assert!(matches!(&error, ClientError::Config(_)), "{error}");
     assert!(error.to_string().contains("forgets_checkpoints"), "{error}");
     settings.forgets_checkpoints = true;
-    assert_eq!(read(&settings).await.unwrap(), 1, "without stored checkpoints the rollback is not detected");
+    assert_eq!(
+        read(&settings).await.unwrap(),
+        1,
+        "without stored checkpoints the rollback is not detected"
+    );
 }
 
 #[tokio::test]
@@ -247,7 +251,7 @@ async fn pinned_bundle_rotates_when_system_voters_change() {
     let forged = cluster.system.lock().read(&key, None).encode();
     for shown in [vec![], vec![forged], vec![second.encode()]] {
         links(shown);
-        assert!(read().await.unwrap_err().is_verification_refusal());
+        assert!(read().await.unwrap_err().is_verification_failure());
         assert_eq!(read_bundle(&pinned).unwrap(), Some(bundle()));
     }
     links(vec![link]);

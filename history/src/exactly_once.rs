@@ -42,14 +42,14 @@ pub enum ChainFinding {
         found: u64,
     },
     #[error("phantom write: block {height} sets {key:?} to {}", shown(value.as_deref()))]
-    Nobodys {
+    Phantom {
         height: u64,
         key: String,
         /// The value; none if the block deletes the key.
         value: Option<Vec<u8>>,
     },
     #[error("real-time order violated: {earlier} completed before {later} began")]
-    WentBack { earlier: Operation, later: Operation },
+    OrderViolated { earlier: Operation, later: Operation },
     /// Two operations write the same value, so they cannot be distinguished in the chain.
     #[error("invalid history: {first} and {second} write the same value")]
     SameValue { first: Operation, second: Operation },
@@ -103,7 +103,7 @@ fn check_values(operations: &[&Operation], chain: &[ChainWrite]) -> Vec<ChainFin
     }
     for ((key, value), heights) in places {
         // If two operations write the same value, the second finds no entry; that is reported above.
-        findings.extend(heights.into_iter().map(|height| ChainFinding::Nobodys {
+        findings.extend(heights.into_iter().map(|height| ChainFinding::Phantom {
             height,
             key: key.to_owned(),
             value: Some(value.to_owned()),
@@ -157,7 +157,7 @@ fn check_deletes(operations: &[&Operation], chain: &[ChainWrite]) -> Vec<ChainFi
     for (key, heights) in unexplained {
         let excused = unknown.get(key).copied().unwrap_or(0);
         let rest = heights.into_iter().skip(excused);
-        findings.extend(rest.map(|height| ChainFinding::Nobodys {
+        findings.extend(rest.map(|height| ChainFinding::Phantom {
             height,
             key: key.to_owned(),
             value: None,
@@ -191,7 +191,7 @@ fn check_time(operations: &[&Operation]) -> Vec<ChainFinding> {
         }
         if let Some((_, earlier)) = highest.filter(|(highest, _)| *highest >= height) {
             let (earlier, later) = (earlier.clone(), later.clone());
-            findings.push(ChainFinding::WentBack { earlier, later });
+            findings.push(ChainFinding::OrderViolated { earlier, later });
         }
     }
     findings

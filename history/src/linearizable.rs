@@ -43,9 +43,7 @@ pub enum KeyFinding {
     NotLinearizable(Window),
     /// No order matches the responses. The history was not minimized, because [`WINDOWS_MAX`] other keys already have a
     /// window.
-    #[error(
-        "not linearizable: {key:?} of vault {vault}, {operations} operations, not minimized"
-    )]
+    #[error("not linearizable: {key:?} of vault {vault}, {operations} operations, not minimized")]
     NotShrunk { vault: VaultRef, key: String, operations: usize },
     /// The search ran out of budget; the history may or may not be linearizable.
     #[error(
@@ -76,15 +74,15 @@ pub struct Window {
     /// Number of operations on the key.
     pub of: usize,
     /// True if minimization ran out of budget, so fewer operations may suffice.
-    pub is_cut_short: bool,
+    pub is_minimization_incomplete: bool,
 }
 
 impl fmt::Display for Window {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Window { vault, key, operations, of, is_cut_short } = self;
+        let Window { vault, key, operations, of, is_minimization_incomplete } = self;
         let shown = operations.len();
         write!(f, "not linearizable: {key:?} of vault {vault}, {shown} of {of} operations")?;
-        f.write_str(if *is_cut_short { " (may not be minimal):" } else { ":" })?;
+        f.write_str(if *is_minimization_incomplete { " (may not be minimal):" } else { ":" })?;
         operations.iter().try_for_each(|operation| write!(f, "\n  {operation}"))
     }
 }

@@ -142,10 +142,7 @@ mod tests {
             reported(&watch(0, 4), &[0, 1, 3, 4]),
             ["watcher on vault 4/1: got block 3, expected 2"]
         );
-        assert_eq!(
-            reported(&watch(5, 6), &[6]),
-            ["watcher on vault 4/1: got block 6, expected 5"]
-        );
+        assert_eq!(reported(&watch(5, 6), &[6]), ["watcher on vault 4/1: got block 6, expected 5"]);
     }
 
     #[test]
@@ -154,7 +151,10 @@ mod tests {
             reported(&watch(0, 4), &[0, 1]),
             ["watcher on vault 4/1: blocks 2 to 4 are missing"]
         );
-        assert_eq!(reported(&watch(3, 3), &[]), ["watcher on vault 4/1: blocks 3 to 3 are missing"]);
+        assert_eq!(
+            reported(&watch(3, 3), &[]),
+            ["watcher on vault 4/1: blocks 3 to 3 are missing"]
+        );
     }
 
     #[test]

@@ -63,5 +63,5 @@ pub use trust::{
     CountError, IgnoredSignatures, SignatureCount, Threshold, TimeRule, TrustBundle, Voter,
     VoterSet,
 };
-pub use verified_list::{ListPage, ListProgress, ListQuestion, VerifiedItem, VerifiedList};
-pub use verified_read::{ReadItem, ReadRequest, VerifiedAnswer, VerifiedRead, VerifiedValue};
+pub use verified_list::{ListPage, ListProgress, ListReadRequest, VerifiedItem, VerifiedList};
+pub use verified_read::{ReadItem, ReadRequest, VerifiedRead, VerifiedReadResult, VerifiedValue};

@@ -93,7 +93,9 @@ pub enum NoteError {
     TooLong { len: usize },
     #[error("signed checkpoint must be UTF-8 text without control characters")]
     NotText,
-    #[error("signed checkpoint must consist of a body, an empty line and newline-terminated signature lines")]
+    #[error(
+        "signed checkpoint must consist of a body, an empty line and newline-terminated signature lines"
+    )]
     Form,
     #[error("signed checkpoint has more than {NOTE_SIGNATURES_MAX} signatures")]
     TooManySignatures,

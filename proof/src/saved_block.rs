@@ -48,7 +48,10 @@ impl SavedBlock {
             Transaction::decode(bytes)
         })?;
         if (tx_root(&leaves), Ok(header.tx_count)) != (header.tx_root, u32::try_from(count)) {
-            return Err(DecodeError::invalid(field, "do not match the header's transaction root and count"));
+            return Err(DecodeError::invalid(
+                field,
+                "do not match the header's transaction root and count",
+            ));
         }
         let block = SavedBlock { header, transactions };
         match block.broken_rule() {
@@ -64,10 +67,22 @@ impl SavedBlock {
         let recoveries =
             operations().filter(|one| matches!(one, AppliedOperation::Recovery(_))).count();
         let rules = [
-            ((header.height == 0) == transactions.is_empty(), "must be absent in block 0 and present in all other blocks"),
-            (transactions.iter().all(|one| !one.operations.is_empty()), "include one without operations"),
-            (recoveries == usize::from(header.is_recovery()), "do not match the header's recovery flag"),
-            (recoveries == 0 || operations().count() == 1, "combine a recovery with other operations"),
+            (
+                (header.height == 0) == transactions.is_empty(),
+                "must be absent in block 0 and present in all other blocks",
+            ),
+            (
+                transactions.iter().all(|one| !one.operations.is_empty()),
+                "include one without operations",
+            ),
+            (
+                recoveries == usize::from(header.is_recovery()),
+                "do not match the header's recovery flag",
+            ),
+            (
+                recoveries == 0 || operations().count() == 1,
+                "combine a recovery with other operations",
+            ),
             (operations().all(fits_state_key), "have a relationship that is too long"),
         ];
         rules.into_iter().find(|(holds, _)| !holds).map(|(_, rule)| rule)

@@ -17,8 +17,8 @@ use crate::encoding::{DecodeError, Reader, Writer};
 use crate::query::Query;
 use crate::receipt::{Receipt, ReceiptRequest, TransactionChoice, VerifiedReceipt};
 use crate::trust::{TimeRule, TrustBundle};
-use crate::verified_list::{ListPage, ListQuestion, VerifiedItem, VerifiedList};
-use crate::verified_read::{ReadRequest, VerifiedAnswer, VerifiedRead};
+use crate::verified_list::{ListPage, ListReadRequest, VerifiedItem, VerifiedList};
+use crate::verified_read::{ReadRequest, VerifiedRead, VerifiedReadResult};
 use crate::voter_search::{VoterSearch, log_origin};
 
 /// First bytes of a file with a read of the newest state.
@@ -136,7 +136,7 @@ pub struct VerifiedValues {
     pub keys: Vec<StateKey>,
     /// The requested height; `None` for the newest state.
     pub at_height: Option<u64>,
-    pub proved: VerifiedAnswer,
+    pub proved: VerifiedReadResult,
 }
 
 /// A transaction of a block.
@@ -367,7 +367,7 @@ impl Step {
         origin: &Origin,
         at: ReadHeight,
         trust: &Trust<'_>,
-    ) -> Result<VerifiedAnswer, VerifyError> {
+    ) -> Result<VerifiedReadResult, VerifyError> {
         self.read.verify(&ReadRequest { origin, at, keys: &self.keys }, trust, None)
     }
 
@@ -410,7 +410,7 @@ impl ReceiptStep {
 impl ListStep {
     fn check(&self, origin: &Origin, trust: &Trust<'_>) -> Result<VerifiedItems, SavedProofError> {
         let at = read_at(self.at_height);
-        let question = ListQuestion { origin, at, prefix: &self.prefix };
+        let question = ListReadRequest { origin, at, prefix: &self.prefix };
         let (mut progress, mut items) = self.first.verify(&question, trust, None)?;
         for page in &self.pages {
             items.append(&mut progress.accept(page)?);

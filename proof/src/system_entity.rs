@@ -12,7 +12,9 @@ use crate::encoding::{DecodeError, Reader, Writer};
 
 mod access;
 
-pub use access::{CLOSED_KEY, ClosedEntity, GRANT_PREFIX, GrantEntity, grant_key, grant_prefix};
+pub use access::{
+    AUTH_ENABLED_KEY, AuthEnabledEntity, GRANT_PREFIX, GrantEntity, grant_key, grant_prefix,
+};
 
 /// First byte of every value.
 const VERSION: u8 = 1;

@@ -219,7 +219,8 @@ impl Tile {
         for index in range {
             let data = entry(index)?;
             let data = data.as_ref();
-            let too_long = |_| ReadFault::corrupt("a log entry exceeds the size limit of an entry bundle");
+            let too_long =
+                |_| ReadFault::corrupt("a log entry exceeds the size limit of an entry bundle");
             let length = u16::try_from(data.len()).map_err(too_long)?;
             bytes.extend_from_slice(&length.to_be_bytes());
             bytes.extend_from_slice(data);

@@ -42,7 +42,7 @@ pub struct VerifiedList {
 
 /// The requested list, from the client's own state.
 #[derive(Clone, Copy, Debug)]
-pub struct ListQuestion<'a> {
+pub struct ListReadRequest<'a> {
     /// The vault's log.
     pub origin: &'a Origin,
     /// The requested block.
@@ -74,7 +74,7 @@ impl VerifiedList {
     /// that is fixed here.
     pub fn verify(
         &self,
-        question: &ListQuestion<'_>,
+        question: &ListReadRequest<'_>,
         trust: &Trust<'_>,
         known: Option<&VerifiedCheckpoint>,
     ) -> Result<(ListProgress, Vec<VerifiedItem>), VerifyError> {

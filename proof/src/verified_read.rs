@@ -51,7 +51,7 @@ pub struct ReadRequest<'a> {
 
 /// The content of a verified read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct VerifiedAnswer {
+pub struct VerifiedReadResult {
     /// The block under which it holds, and the checkpoint to store before returning.
     pub block: VerifiedBlock,
     /// One result for each requested key, in the same order.
@@ -82,7 +82,7 @@ impl VerifiedRead {
         request: &ReadRequest<'_>,
         trust: &Trust<'_>,
         known: Option<&VerifiedCheckpoint>,
-    ) -> Result<VerifiedAnswer, VerifyError> {
+    ) -> Result<VerifiedReadResult, VerifyError> {
         if self.items.len() != request.keys.len() {
             let (asked, answered) = (request.keys.len(), self.items.len());
             return Err(VerifyError::ItemCount { asked, answered });
@@ -99,7 +99,7 @@ impl VerifiedRead {
                 item.verify_value(index, presence, expiry_time)
             })
             .collect::<Result<_, _>>()?;
-        Ok(VerifiedAnswer { block, values })
+        Ok(VerifiedReadResult { block, values })
     }
 
     /// The canonical bytes: the content of a proof file.

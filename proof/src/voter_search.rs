@@ -94,7 +94,9 @@ fn vault_entity(
     vault: VaultRef,
     values: &[VerifiedValue],
 ) -> Result<Option<VaultEntity>, SavedProofError> {
-    let [value] = values else { return Err(unusable(vault_key(vault), "expected exactly one value")) };
+    let [value] = values else {
+        return Err(unusable(vault_key(vault), "expected exactly one value"));
+    };
     let VerifiedValue::Present { value, .. } = value else { return Ok(None) };
     let entity: VaultEntity = decode(vault_key(vault), value)?;
     if entity.vault != vault {

@@ -8,8 +8,8 @@ use ledger_proof::note::SignedNote;
 use ledger_proof::tree::bits;
 use ledger_proof::{
     CountError, KeyProof, Origin, Presence, ProofError, ReadHeight, ReadRequest, Receipt,
-    ReceiptRequest, Threshold, TimeRule, TransactionChoice, Trust, TrustBundle, VerifiedAnswer,
-    VerifiedCheckpoint, VerifiedRead, VerifiedValue, VerifyError, hash,
+    ReceiptRequest, Threshold, TimeRule, TransactionChoice, Trust, TrustBundle, VerifiedCheckpoint,
+    VerifiedRead, VerifiedReadResult, VerifiedValue, VerifyError, hash,
 };
 use ledger_types::{Digest, StateKey, TxId, VaultRef};
 use proptest::prelude::*;
@@ -32,13 +32,13 @@ fn verify_at(
     origin: &Origin,
     at: ReadHeight,
     known: Option<&VerifiedCheckpoint>,
-) -> Result<VerifiedAnswer, VerifyError> {
+) -> Result<VerifiedReadResult, VerifyError> {
     let (bundle, sets, keys) = (bundle(), [voters(&[1, 2, 3])], keys());
     let trust = Trust { bundle: &bundle, voters: &sets, times: TimeRule::Now(NOW), memory: None };
     read.verify(&ReadRequest { origin, at, keys: &keys }, &trust, known)
 }
 
-fn verify(vault: &Vault, read: &VerifiedRead) -> Result<VerifiedAnswer, VerifyError> {
+fn verify(vault: &Vault, read: &VerifiedRead) -> Result<VerifiedReadResult, VerifyError> {
     verify_at(read, &vault.origin, LATEST, None)
 }
 

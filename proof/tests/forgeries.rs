@@ -6,7 +6,7 @@ use ledger_proof::rfc9162::{PathError, verify_inclusion};
 use ledger_proof::tree::bits;
 use ledger_proof::{
     AppliedOperation, BlockHeader, ConsistencyProof, KeyProof, Presence, ReadHeight, ReadRequest,
-    StateTree, TimeRule, Transaction, Trust, VerifiedAnswer, VerifiedCheckpoint, VerifiedRead,
+    StateTree, TimeRule, Transaction, Trust, VerifiedCheckpoint, VerifiedRead, VerifiedReadResult,
     VerifyError, hash, transaction,
 };
 use ledger_types::{Dedup, Digest, Operation, Outcome, StateKey, TxId, VaultRef};
@@ -20,7 +20,7 @@ fn verify(
     vault: &Vault,
     read: &VerifiedRead,
     known: Option<&VerifiedCheckpoint>,
-) -> Result<VerifiedAnswer, VerifyError> {
+) -> Result<VerifiedReadResult, VerifyError> {
     let (bundle, sets, keys) = (bundle(), [voters(&[1, 2, 3])], keys());
     let trust = Trust { bundle: &bundle, voters: &sets, times: TimeRule::Now(NOW), memory: None };
     let at = ReadHeight::Latest { min_height: 0 };

@@ -28,7 +28,7 @@ use ledger_proof::tree::bits;
 use ledger_proof::trust::BundleVoter;
 use ledger_proof::{
     AppliedOperation, BlockHeader, Checkpoint, Descriptor, EntryPosition, Frontier, KeyProof,
-    ListError, ListPage, ListProof, ListQuestion, PageProof, ReadItem, Receipt, ReceiptRequest,
+    ListError, ListPage, ListProof, ListReadRequest, PageProof, ReadItem, Receipt, ReceiptRequest,
     Record, Recovery, StateTree, Threshold, TimeRule, Transaction, TransactionChoice, TrustBundle,
     VerifiedCheckpoint, VerifiedItem, VerifiedList, VerifiedRead, VerifyError, Voter, VoterSet,
     hash, transaction, verify_list,
@@ -1182,7 +1182,7 @@ fn damaged_first_pages() -> [Damage<'static, VerifiedList>; 6] {
 fn check_list(vector: &Value) -> Value {
     let client = Client::of(vector);
     let prefix = bytes(vector, "prefix");
-    let question = ListQuestion { origin: &client.origin, at: read_at(vector), prefix: &prefix };
+    let question = ListReadRequest { origin: &client.origin, at: read_at(vector), prefix: &prefix };
     let whole = || -> Result<Vec<VerifiedItem>, VerifyError> {
         let first = VerifiedList::decode(&bytes(vector, "answer"))?;
         let (mut progress, mut found) = first.verify(&question, &client.trust(), None)?;

@@ -118,7 +118,7 @@ impl AccessTable {
 
     /// True if the identity has lost a grant since it was checked against `earlier`, so its open streams must be
     /// closed.
-    pub fn has_less(
+    pub fn has_lost_grant(
         &self,
         identity: &Identity,
         now_s: u64,
@@ -268,12 +268,13 @@ mod tests {
             ("cert:engine", Role::Reader, vault(3, 8), 0),
         ]);
         let weaker = table(&[("cert:engine", Role::Reader, vault(3, 7), 0)]);
-        let has_less =
-            |now: &AccessTable, identity, earlier| now.has_less(identity, NOW_S, (earlier, NOW_S));
-        assert!(has_less(&one, &engine, &open) && !has_less(&open, &engine, &one));
-        assert!(!has_less(&more, &engine, &one) && has_less(&one, &engine, &more));
-        assert!(has_less(&weaker, &engine, &one) && !has_less(&weaker, &other, &one));
-        assert!(!has_less(&one, &Identity::local(), &open));
+        let has_lost_grant = |now: &AccessTable, identity, earlier| {
+            now.has_lost_grant(identity, NOW_S, (earlier, NOW_S))
+        };
+        assert!(has_lost_grant(&one, &engine, &open) && !has_lost_grant(&open, &engine, &one));
+        assert!(!has_lost_grant(&more, &engine, &one) && has_lost_grant(&one, &engine, &more));
+        assert!(has_lost_grant(&weaker, &engine, &one) && !has_lost_grant(&weaker, &other, &one));
+        assert!(!has_lost_grant(&one, &Identity::local(), &open));
     }
 
     #[test]
@@ -281,12 +282,12 @@ mod tests {
         let engine = Identity::new("cert:engine");
         let table = table(&[("cert:engine", Role::Writer, vault(3, 7), NOW_S + 5)]);
         assert_eq!((table.next_end_s(NOW_S), table.next_end_s(NOW_S + 5)), (Some(NOW_S + 5), None));
-        assert!(!table.has_less(&engine, NOW_S + 4, (&table, NOW_S)));
+        assert!(!table.has_lost_grant(&engine, NOW_S + 4, (&table, NOW_S)));
         let renewed = self::table(&[("cert:engine", Role::Writer, vault(3, 7), NOW_S + 50)]);
-        assert!(!renewed.has_less(&engine, NOW_S + 5, (&table, NOW_S)), "it was renewed");
-        assert!(table.has_less(&engine, NOW_S + 5, (&table, NOW_S)));
+        assert!(!renewed.has_lost_grant(&engine, NOW_S + 5, (&table, NOW_S)), "it was renewed");
+        assert!(table.has_lost_grant(&engine, NOW_S + 5, (&table, NOW_S)));
         assert!(
-            !table.has_less(&engine, NOW_S + 6, (&table, NOW_S + 5)),
+            !table.has_lost_grant(&engine, NOW_S + 6, (&table, NOW_S + 5)),
             "it had nothing any more"
         );
     }

@@ -34,7 +34,7 @@ mod updates;
 
 /// How long a restarted node waits to catch up with `_system` before it falls back to its last known authorization
 /// mode.
-const SETTLING_TIME_MAX: Duration = Duration::from_secs(10);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Which vaults the metadata cache holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -126,7 +126,7 @@ impl Directory {
 
     /// True unless authorization may have been enabled during this node's downtime.
     pub fn is_settled(&self) -> bool {
-        self.is_settled.load(Ordering::Acquire) || self.created.elapsed() > SETTLING_TIME_MAX
+        self.is_settled.load(Ordering::Acquire) || self.created.elapsed() > SETTLE_TIMEOUT
     }
 
     /// True if authorization is disabled. Lock-free, because every request calls it.

@@ -40,9 +40,9 @@ mod tests;
 pub use departures::Departures;
 pub use dry_run::{DryRun, PlanRequest, dry_run};
 pub use neighbors::check_nodes;
-pub use refusal::PlanRefusal;
+pub use refusal::PlanBlocker;
 pub use reports::{
-    ArrivingReplica, BUSIEST_VAULTS_MAX, NodeReport, QUIET_AFTER, REPORT_INTERVAL, ReportTable,
+    ArrivingReplica, BUSIEST_VAULTS_MAX, NodeReport, REPORT_INTERVAL, REPORT_TIMEOUT, ReportTable,
     ShardLoad, StuckReplica,
 };
 
@@ -151,7 +151,7 @@ pub struct Plan {
     /// The preferred leader of each shard. Shards without a known leader have no entry and use the default placement.
     pub preferred: BTreeMap<ShardId, Voter>,
     /// Why needed changes are blocked. Truncated if there are many.
-    pub obstacles: Vec<PlanRefusal>,
+    pub obstacles: Vec<PlanBlocker>,
     /// The hot shard to split, if any. Vaults with about half of its writes move to a new shard on the same nodes.
     pub split: Option<ShardLoad>,
 }
@@ -170,7 +170,7 @@ pub fn plan(view: &ClusterView<'_>) -> Plan {
 
 /// Plans membership changes and applies them to the layout. Leaders do not affect the result, so a dry run can ignore
 /// them.
-fn plan_changes(layout: &mut Layout) -> (Vec<ReplicaChange>, Vec<PlanRefusal>) {
+fn plan_changes(layout: &mut Layout) -> (Vec<ReplicaChange>, Vec<PlanBlocker>) {
     let mut draft = Draft::new(layout);
     draft.repair();
     draft.follow_neighbors();

@@ -17,7 +17,7 @@ use crate::members::CATCH_UP_ENTRIES_MAX;
 mod tests;
 
 /// While snapshot bytes keep arriving, the node waits for a replica at most this multiple of the `patience` timeout.
-const PATIENCE_WITH_PROGRESS: u32 = 24;
+const TIMEOUT_FACTOR_WITH_PROGRESS: u32 = 24;
 
 /// How far a local replica has caught up with its shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,7 +118,7 @@ impl ReplicaWatch {
             let gained = self.gained_at.max(*since);
             let moved = self.moved_at.max(gained);
             view.now.saturating_sub(moved) < self.patience
-                && view.now.saturating_sub(gained) < self.patience * PATIENCE_WITH_PROGRESS
+                && view.now.saturating_sub(gained) < self.patience * TIMEOUT_FACTOR_WITH_PROGRESS
         };
         let is_held = self.lacking.values().any(is_waited_for);
         ReadinessReport { lacking: lacking.into_iter().collect(), is_held }

@@ -22,17 +22,17 @@ use parking_lot::Mutex;
 use thiserror::Error;
 use tracing::{error, warn};
 
-use crate::damage::is_passing;
+use crate::damage::is_transient_error;
 use crate::destruction;
 use crate::reads::{StoreView, last_key};
 use crate::snapshots::SnapshotError;
 use crate::snapshots::install::finish_marked;
 use crate::snapshots::owned_vaults::{StoredShards, shards_with_log, shards_with_state};
-use crate::stages::{replace_beginning, stored_promise};
+use crate::stages::{replace_log_prefix, stored_promise};
 use crate::store::{Store, StoreError};
 
 /// Maximum number of trailing log entries searched for the last command. Leaders append a few entries without commands.
-const COMMANDS_SOUGHT_MAX: usize = 16;
+const LAST_COMMAND_SEARCH_ENTRIES: usize = 16;
 
 /// Why a shard cannot be started or created.
 #[derive(Debug, Error)]
@@ -122,8 +122,9 @@ fn lost_log(store: &Store, node: NodeId, shard: ShardId) -> Option<LostLog> {
     let is_readable = last_entry(store, shard).is_ok() && is_log_head_readable(&view, shard);
     let lost = LostLog::new(&view, (node, shard), stored_promise(store, shard));
     // Running out of memory or file descriptors is not corruption.
-    let is_damaged =
-        || read_head(store, node, shard).is_err_and(|error| !is_passing(&error.to_string()));
+    let is_damaged = || {
+        read_head(store, node, shard).is_err_and(|error| !is_transient_error(&error.to_string()))
+    };
     lost.filter(|_| !is_readable && is_damaged())
 }
 
@@ -173,7 +174,7 @@ pub fn load_shard(store: &Store, node: NodeId, shard: ShardId) -> Result<Replica
         Err(BootError::Shard(reason @ ShardRowsError::Read(_))) => reason,
         loaded => return loaded,
     };
-    if is_passing(&reason.to_string()) {
+    if is_transient_error(&reason.to_string()) {
         return Err(reason.into());
     }
     // An unapplied entry is unreadable.
@@ -193,7 +194,7 @@ pub fn is_gone(store: &Store, shard: ShardId) -> bool {
 
 /// The ID of the store's replica of a shard, whether or not it can run; `None` if there is no replica, or if no row
 /// identifies it.
-pub fn replica_here(store: &Store, node: NodeId, shard: ShardId) -> Option<ReplicaId> {
+pub fn local_replica(store: &Store, node: NodeId, shard: ShardId) -> Option<ReplicaId> {
     stored_replica(&StoreView::live(store), node, shard)
 }
 
@@ -219,7 +220,8 @@ pub fn log_end(store: &Store, node: NodeId, shard: ShardId) -> Option<LogEnd> {
         decode_raft_entry(index, &row).ok()
     };
     let term = entry(index).map_or(head.truncated_term(), |last| last.term);
-    let last = (head.first_index()..=index).rev().take(COMMANDS_SOUGHT_MAX).filter_map(entry);
+    let last =
+        (head.first_index()..=index).rev().take(LAST_COMMAND_SEARCH_ENTRIES).filter_map(entry);
     let commands = last.filter(|one| one.kind == EntryKind::Normal);
     let command_ns = commands.filter_map(|one| proposal_time_ns(&one.data)).next().unwrap_or(0);
     Some(LogEnd { term, index, command_ns })
@@ -245,7 +247,7 @@ impl WatchedView<'_> {
 
     fn watched<T>(&self, read: Result<T, ReadFault>) -> Result<T, ReadFault> {
         read.inspect_err(|fault| {
-            if is_passing(&fault.to_string()) {
+            if is_transient_error(&fault.to_string()) {
                 *self.shortage.lock() = Some(fault.clone());
             }
         })
@@ -278,7 +280,7 @@ fn load_rows(store: &Store, node: NodeId, shard: ShardId) -> Result<ReplicaBoot,
         let applied = local.truncated_index;
         warn!(shard = shard.0, applied, %reason, "truncating corrupt Raft log up to the applied index");
         let mut batch = store.batch(0);
-        replace_beginning(&mut batch, shard, &hard_state, &local);
+        replace_log_prefix(&mut batch, shard, &hard_state, &local);
         batch.write()?;
         store.sync()?;
     }

@@ -172,7 +172,7 @@ thread_local! {
 
 /// Total nanoseconds that the calling thread was runnable but not running, because of CPU contention or cgroup
 /// throttling. Zero if the OS does not report this.
-pub(crate) fn processor_wait_ns() -> u64 {
+pub(crate) fn cpu_wait_ns() -> u64 {
     let mut text = [0; 64];
     let read = |file: &File| file.read_at(&mut text, 0).ok();
     let length = SCHEDULE.with(|file| file.as_ref().and_then(read)).unwrap_or(0);
@@ -239,7 +239,7 @@ mod tests {
         if !std::path::Path::new("/proc/thread-self/schedstat").exists() {
             return ledger_test_support::skip("scheduler wait time", "the kernel has no schedstat");
         }
-        let (is_over, before) = (AtomicBool::new(false), processor_wait_ns());
+        let (is_over, before) = (AtomicBool::new(false), cpu_wait_ns());
         let busy = thread::available_parallelism().map_or(1, usize::from) + 1;
         thread::scope(|scope| {
             for _ in 0..busy {
@@ -251,7 +251,7 @@ mod tests {
             }
             // Each wait is a few milliseconds long.
             let begin = Instant::now();
-            let has_waited = || processor_wait_ns() >= before + 1_000_000;
+            let has_waited = || cpu_wait_ns() >= before + 1_000_000;
             while !has_waited() && begin.elapsed() < Duration::from_secs(60) {}
             // Set before the assertion: after a panic, the scope would wait for the spinning threads forever.
             is_over.store(true, Ordering::Relaxed);

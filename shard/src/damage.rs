@@ -22,17 +22,17 @@ use crate::metrics::Metrics;
 
 /// Initial backoff after a rebuild, during which read errors in the replica are ignored. Doubles with every rebuild: an
 /// error that recurs after every snapshot is not caused by the disk.
-const REBUILT_PAUSE: Duration = Duration::from_secs(60);
+const REBUILD_BACKOFF: Duration = Duration::from_secs(60);
 /// Maximum number of doublings.
 const DOUBLINGS_MAX: u32 = 10;
 
 /// Timeout and retry interval for work that fails because the process is out of file descriptors or memory.
-const SHORTAGE_TIME_MAX: Duration = Duration::from_secs(10);
-const SHORTAGE_PAUSE: Duration = Duration::from_millis(50);
+const EXHAUSTION_TIMEOUT: Duration = Duration::from_secs(10);
+const EXHAUSTION_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The corruption state of one replica.
 #[derive(Debug, Default)]
-struct DamagedReplica {
+struct CorruptReplica {
     /// Description and location of the corruption; `None` after a rebuild.
     detail: Option<String>,
     /// True if the state machine receives no more entries.
@@ -42,17 +42,17 @@ struct DamagedReplica {
 }
 
 /// The local replicas that are or were corrupt.
-pub(crate) struct DamagedReplicas {
-    lines: Mutex<BTreeMap<ShardId, DamagedReplica>>,
+pub(crate) struct CorruptReplicas {
+    lines: Mutex<BTreeMap<ShardId, CorruptReplica>>,
     /// Number of stopped state machines. It is nearly always 0, which lets callers skip the per-shard lookup.
     pub(crate) stopped: AtomicUsize,
     events: Sender<Event>,
     metrics: Arc<Metrics>,
 }
 
-impl DamagedReplicas {
-    pub(crate) fn new(events: Sender<Event>, metrics: Arc<Metrics>) -> DamagedReplicas {
-        DamagedReplicas { lines: Mutex::default(), stopped: AtomicUsize::new(0), events, metrics }
+impl CorruptReplicas {
+    pub(crate) fn new(events: Sender<Event>, metrics: Arc<Metrics>) -> CorruptReplicas {
+        CorruptReplicas { lines: Mutex::default(), stopped: AtomicUsize::new(0), events, metrics }
     }
 
     /// Records that a replica's state machine cannot continue. The caller notifies the core, in apply order.
@@ -72,7 +72,7 @@ impl DamagedReplicas {
     /// Reports unreadable rows of a replica to the core. The replica keeps running where it can.
     pub(crate) fn unreadable(&self, shard: ShardId, detail: &str) {
         let is_handled = self.lines.lock().get(&shard).is_some_and(|line| {
-            let pause = REBUILT_PAUSE * (1 << line.rebuilt.min(DOUBLINGS_MAX));
+            let pause = REBUILD_BACKOFF * (1 << line.rebuilt.min(DOUBLINGS_MAX));
             line.detail.is_some() || line.rebuilt_at.is_some_and(|at| at.elapsed() < pause)
         });
         if !is_handled {
@@ -114,10 +114,10 @@ impl DamagedReplicas {
             self.stopped.fetch_sub(1, Ordering::Release);
         }
         let rebuilt = line.rebuilt.saturating_add(1);
-        *line = DamagedReplica {
+        *line = CorruptReplica {
             rebuilt,
             rebuilt_at: Some(Instant::now()),
-            ..DamagedReplica::default()
+            ..CorruptReplica::default()
         };
         self.metrics.replicas_rebuilt.fetch_add(1, Ordering::Relaxed);
         info!(shard = shard.0, "rebuilt corrupt replica");
@@ -149,27 +149,27 @@ impl DamagedReplicas {
 
 /// Retries work that fails because the process is out of file descriptors or memory, which does not indicate
 /// corruption. Returns the last result on timeout; the process must then exit, which frees both resources.
-pub(crate) fn outlast_shortage<T, E: Display>(
+pub(crate) fn retry_on_exhaustion<T, E: Display>(
     mut work: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
     let mut begin = None;
     loop {
         let done = work();
         let fault = done.as_ref().err().map(E::to_string);
-        let Some(fault) = fault.filter(|fault| is_passing(fault)) else { return done };
+        let Some(fault) = fault.filter(|fault| is_transient_error(fault)) else { return done };
         let begin = *begin.get_or_insert_with(|| {
             warn!(fault, "out of file descriptors or memory; retrying read");
             Instant::now()
         });
-        if begin.elapsed() > SHORTAGE_TIME_MAX {
+        if begin.elapsed() > EXHAUSTION_TIMEOUT {
             return done;
         }
-        thread::sleep(SHORTAGE_PAUSE);
+        thread::sleep(EXHAUSTION_RETRY_INTERVAL);
     }
 }
 
 /// True for a transient error that is not caused by the disk.
-pub fn is_passing(detail: &str) -> bool {
+pub fn is_transient_error(detail: &str) -> bool {
     ["Too many open files", "Cannot allocate memory"].iter().any(|one| detail.contains(one))
 }
 
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn corruption_is_reported_once_and_ignored_during_backoff() {
         let (sender, events) = bounded(16);
-        let damages = DamagedReplicas::new(sender, Arc::default());
+        let damages = CorruptReplicas::new(sender, Arc::default());
         let shard = ShardId(3);
         let reported = || events.try_iter().count();
         damages.unreadable(shard, "block 7");

@@ -21,7 +21,7 @@ use crate::boot::BootError;
 use crate::fail_point;
 use crate::reads::StoreView;
 use crate::snapshots::{install_marker_key, remove_received};
-use crate::stages::change_alone;
+use crate::stages::with_applier_locked;
 use crate::store::{Store, StoreError};
 
 /// The deletion of one replica, which is neither running nor queued in any stage.
@@ -51,12 +51,12 @@ impl Destruction<'_> {
             match next_step(&StoreView::live(self.store), self.ended.shard) {
                 DestructionStep::Vaults { erased, rows } => {
                     let write = || self.store.write_applied(&erased, &rows);
-                    change_alone(self.applier, self.ended.shard, &erased, write)?;
+                    with_applier_locked(self.applier, self.ended.shard, &erased, write)?;
                     vaults += erased.len();
                     fail_point!("destroy::vaults");
                 }
                 DestructionStep::Last { ranges, rows } => {
-                    change_alone(self.applier, self.ended.shard, &[], || {
+                    with_applier_locked(self.applier, self.ended.shard, &[], || {
                         let mut batch = self.store.batch(0);
                         for (family, from, to) in &ranges {
                             batch.delete_range(*family, from, to);
@@ -105,10 +105,7 @@ pub(crate) fn finish_marked(store: &Store) -> Result<(), BootError> {
         remove_received(store.directory(), ended.shard)?;
         let vaults = Destruction { store, ended, applier: None }.run(&AtomicBool::new(false))?;
         let (shard, replica_id) = (ended.shard.0, ended.replica_id.0);
-        info!(
-            shard,
-            replica_id, vaults, "finished interrupted deletion of removed replica"
-        );
+        info!(shard, replica_id, vaults, "finished interrupted deletion of removed replica");
     }
     Ok(())
 }

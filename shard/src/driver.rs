@@ -18,14 +18,14 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use ledger_shard_core::effects::{Effects, Input, RaftMessage, Token};
-use ledger_shard_core::{NodeCore, brings_data};
+use ledger_shard_core::{NodeCore, carries_log_data};
 use ledger_types::ShardId;
 
 use crate::apply_worker::ApplySender;
 use crate::callbacks::{Outbox, SnapshotFetcher};
 use crate::clock::Clock;
 use crate::crash_point;
-use crate::damage::DamagedReplicas;
+use crate::damage::CorruptReplicas;
 use crate::handle::StatusWriter;
 use crate::ingress::{Event, ExclusiveJob, Permit, ReadWaiter, WriteWaiter};
 use crate::metrics::Metrics;
@@ -74,7 +74,7 @@ pub(crate) struct EventLoop {
     outbox: Arc<dyn Outbox>,
     fetcher: Arc<dyn SnapshotFetcher>,
     metrics: Arc<Metrics>,
-    damages: Arc<DamagedReplicas>,
+    damages: Arc<CorruptReplicas>,
     /// Set when the loop must exit. True if all writes are synced first.
     stop: Option<bool>,
 }
@@ -123,7 +123,9 @@ impl EventLoop {
             Some(wait) => match self.events.recv_timeout(wait) {
                 Ok(event) => Some(event),
                 Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => unreachable!("the stages and handles hold senders"),
+                Err(RecvTimeoutError::Disconnected) => {
+                    unreachable!("the stages and handles hold senders")
+                }
             },
             None => self.events.try_recv().ok(),
         };
@@ -164,7 +166,8 @@ impl EventLoop {
         }
         let before = messages.len();
         messages.retain(|message| {
-            self.apply.backlog_bytes(message.shard) <= bytes_max || !brings_data(&message.payload)
+            self.apply.backlog_bytes(message.shard) <= bytes_max
+                || !carries_log_data(&message.payload)
         });
         self.metrics
             .messages_dropped
@@ -212,7 +215,7 @@ impl EventLoop {
             }
             Event::Remove(ended) => self.stop_removed(ended),
             Event::DeleteReleased(vault) => {
-                self.log.run_alone(ExclusiveJob::DeleteReleased(vault));
+                self.log.run_exclusive(ExclusiveJob::DeleteReleased(vault));
             }
             Event::Recover(recovery) => self.stop_to_recover(recovery),
             Event::Recovered(shard) => self.start_alone(shard),
@@ -319,7 +322,7 @@ impl EventLoop {
             self.workers.discard(shard, id);
         }
         for wanted in effects.installs.drain(..) {
-            self.log.run_alone(ExclusiveJob::Install(Box::new(wanted)));
+            self.log.run_exclusive(ExclusiveJob::Install(Box::new(wanted)));
         }
     }
 

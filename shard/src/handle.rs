@@ -32,15 +32,17 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::callbacks::{ProposeCompletion, ReadCompletion, RowsCompletion};
 use crate::clock::Clock;
-use crate::damage::DamagedReplicas;
+use crate::damage::CorruptReplicas;
 use crate::fair_queue::Claim;
-use crate::ingress::{DiskRooms, Event, Gauge, OVERHEAD_BYTES, Proposal, ReadWaiter, Waiter};
+use crate::ingress::{
+    DiskSpaceTracker, Event, Gauge, OVERHEAD_BYTES, Proposal, ReadWaiter, Waiter,
+};
 use crate::metrics::{Metrics, MetricsReading};
 use crate::snapshots::SnapshotStore;
 pub(crate) use changes::StatusChanges;
 
 /// One in this many writes is sampled.
-const SAMPLED_PART: u64 = 8;
+const WRITE_SAMPLE_RATE: u64 = 8;
 /// Number of vaults tracked at a time. A vault with more than 1/32 of the sampled writes is always among them.
 const BUSY_VAULTS_MAX: usize = 32;
 
@@ -51,9 +53,9 @@ pub(crate) struct HandleState {
     pub(crate) statuses: Arc<StatusTable>,
     pub(crate) status_changes: Arc<StatusChanges>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) damages: Arc<DamagedReplicas>,
+    pub(crate) damages: Arc<CorruptReplicas>,
     pub(crate) snapshots: Arc<SnapshotStore>,
-    pub(crate) rooms: Arc<DiskRooms>,
+    pub(crate) rooms: Arc<DiskSpaceTracker>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) contact_limits: ContactLimits,
     pub(crate) closed: AtomicBool,
@@ -276,7 +278,7 @@ impl ShardHandle {
 
     /// Opens a hibernated replica or wakes a quiesced one, because its leader is needed. Cheap if it is awake.
     pub fn wake(&self, shard: ShardId) {
-        let is_idle = |line: &StatusLine| line.status.is_hibernated || line.status.is_quiesced;
+        let is_idle = |line: &StatusEntry| line.status.is_hibernated || line.status.is_quiesced;
         if self.line(shard, is_idle) == Some(true) {
             self.send(Event::Wake(shard));
         }
@@ -316,7 +318,7 @@ impl ShardHandle {
     /// A shard's status on this node; `None` if it has no local replica. Role, term and leader are current; the lag is
     /// as of the last change or [`ShardHandle::refresh`].
     pub fn status(&self, shard: ShardId) -> Option<Arc<ReplicaStatus>> {
-        self.line(shard, StatusLine::current)
+        self.line(shard, StatusEntry::current)
     }
 
     /// Rebuilds the state of the local replica from the leader's. The replica keeps its log and its vote.
@@ -337,7 +339,7 @@ impl ShardHandle {
 
     /// The status of every shard on this node, ordered by shard ID.
     pub fn statuses(&self) -> Vec<Arc<ReplicaStatus>> {
-        self.shared.statuses.read().values().map(StatusLine::current).collect()
+        self.shared.statuses.read().values().map(StatusEntry::current).collect()
     }
 
     /// Role, term and known leader of a shard, without copying its tables.
@@ -361,7 +363,7 @@ impl ShardHandle {
     }
 
     /// Number of reads of a shard served by this node since startup.
-    pub fn reads_answered(&self, shard: ShardId) -> u64 {
+    pub fn reads_served(&self, shard: ShardId) -> u64 {
         self.line(shard, |line| line.gauges.reads.load(Ordering::Relaxed)).unwrap_or(0)
     }
 
@@ -374,7 +376,7 @@ impl ShardHandle {
     /// True if the shard's local rows are a consistent state: a replica exists, has its first snapshot, and is not
     /// installing one.
     pub fn is_readable(&self, shard: ShardId) -> bool {
-        let is_readable = |line: &StatusLine| {
+        let is_readable = |line: &StatusEntry| {
             let applied = line.gauges.applied.load(Ordering::Relaxed).max(line.status.applied);
             applied > 0 && line.status.snapshot != SnapshotPhase::Installing
         };
@@ -403,7 +405,7 @@ impl ShardHandle {
     }
 
     /// Reads the status table entry of a shard.
-    fn line<T>(&self, shard: ShardId, read: impl FnOnce(&StatusLine) -> T) -> Option<T> {
+    fn line<T>(&self, shard: ShardId, read: impl FnOnce(&StatusEntry) -> T) -> Option<T> {
         self.shared.statuses.read().get(&shard).map(read)
     }
 
@@ -428,12 +430,12 @@ struct Gauges {
 }
 
 #[derive(Debug)]
-pub(crate) struct StatusLine {
+pub(crate) struct StatusEntry {
     status: Arc<ReplicaStatus>,
     gauges: Arc<Gauges>,
 }
 
-impl StatusLine {
+impl StatusEntry {
     /// The current status. Makes a copy only if the indexes have advanced.
     fn current(&self) -> Arc<ReplicaStatus> {
         let commit = self.status.commit.max(self.gauges.commit.load(Ordering::Relaxed));
@@ -449,7 +451,7 @@ impl StatusLine {
 }
 
 /// The status of every local replica.
-pub(crate) type StatusTable = RwLock<BTreeMap<ShardId, StatusLine>>;
+pub(crate) type StatusTable = RwLock<BTreeMap<ShardId, StatusEntry>>;
 
 /// The driver's side of the table.
 #[derive(Debug)]
@@ -512,7 +514,7 @@ impl StatusWriter {
         let mut lines = self.table.write();
         for status in statuses {
             let gauges = self.gauges.entry(status.shard).or_default().clone();
-            let line = StatusLine { status: Arc::new(status.clone()), gauges };
+            let line = StatusEntry { status: Arc::new(status.clone()), gauges };
             let before = lines.insert(status.shard, line);
             self.changes.record(before.as_ref().map(|line| &*line.status), Some(status));
         }
@@ -568,7 +570,8 @@ impl BusyVaults {
     /// Returns an approximate lower bound on the writes of each tracked vault, and resets the counts.
     fn take(&self) -> Vec<(VaultRef, u64)> {
         let lines = mem::take(&mut *self.0.lock());
-        let writes = |line: &BusyVault| (line.vault, (line.count - line.uncertain) * SAMPLED_PART);
+        let writes =
+            |line: &BusyVault| (line.vault, (line.count - line.uncertain) * WRITE_SAMPLE_RATE);
         lines.iter().map(writes).collect()
     }
 }
@@ -577,7 +580,7 @@ impl BusyVaults {
 fn is_sampled(number: u64) -> bool {
     let mut mixed = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xD6E8_FEB8_6659_FD93);
-    (mixed >> 32).is_multiple_of(SAMPLED_PART)
+    (mixed >> 32).is_multiple_of(WRITE_SAMPLE_RATE)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use ledger_shard_core::brings_data;
+use ledger_shard_core::carries_log_data;
 use ledger_shard_core::destruction::ReleasedVault;
 use ledger_shard_core::disks::DiskRoom;
 use ledger_shard_core::effects::{
@@ -65,25 +65,25 @@ impl Drop for Permit {
 
 /// The nodes whose disks are low on space.
 #[derive(Debug, Default)]
-pub(crate) struct DiskRooms {
+pub(crate) struct DiskSpaceTracker {
     /// Fast path: while this is false, which is nearly always, the other fields are not checked.
     is_any_short: AtomicBool,
-    is_full_here: AtomicBool,
+    is_locally_full: AtomicBool,
     /// Nodes that lack space for new data, including this one.
     short: RwLock<BTreeSet<NodeId>>,
 }
 
-impl DiskRooms {
+impl DiskSpaceTracker {
     /// Sets the state of the local disk, and the nodes that lack space for new data.
     pub(crate) fn set(&self, here: DiskRoom, short: BTreeSet<NodeId>) {
-        self.is_full_here.store(here == DiskRoom::Full, Ordering::Relaxed);
+        self.is_locally_full.store(here == DiskRoom::Full, Ordering::Relaxed);
         self.is_any_short.store(here != DiskRoom::Ample || !short.is_empty(), Ordering::Relaxed);
         *self.short.write() = short;
     }
 
     /// True while the local disk only accepts the writes needed to keep the node running.
-    pub(crate) fn is_full_here(&self) -> bool {
-        self.is_full_here.load(Ordering::Relaxed)
+    pub(crate) fn is_locally_full(&self) -> bool {
+        self.is_locally_full.load(Ordering::Relaxed)
     }
 
     /// True while every command may be proposed.
@@ -94,7 +94,7 @@ impl DiskRooms {
     /// True if a shard that this node leads must reject a command: it adds data and no quorum has space for it, or the
     /// local disk is full.
     pub(crate) fn refuses(&self, shard: &ReplicaStatus, adds_data: bool) -> bool {
-        if self.is_full_here() {
+        if self.is_locally_full() {
             return true;
         }
         if !adds_data {
@@ -108,8 +108,8 @@ impl DiskRooms {
 
     /// Drops the messages that this node cannot store. Raft retransmits them.
     pub(crate) fn admit(&self, messages: &mut Vec<RaftMessage>) {
-        if self.is_full_here() {
-            messages.retain(|message| !brings_data(&message.payload));
+        if self.is_locally_full() {
+            messages.retain(|message| !carries_log_data(&message.payload));
         }
     }
 }

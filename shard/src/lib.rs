@@ -56,7 +56,7 @@ pub use callbacks::{
     ReadCompletion, RowsCompletion, SnapshotFetcher,
 };
 pub use clock::{Clock, PeerClocks, SystemClock, wall_clock_ns};
-pub use damage::is_passing;
+pub use damage::is_transient_error;
 pub use driver::{Driver, DriverConfig, DriverError, DriverMode, DriverParts};
 pub use handle::ShardHandle;
 pub use ingress::IN_FLIGHT_BYTES_MAX;
@@ -67,7 +67,7 @@ pub use store::{
     DiskSpace, FORMAT_VERSION, JoinError, NodeKeySeed, OpenError, Reserve, Store, StoreConfig,
     StoreError,
 };
-pub use threads::stand_back;
+pub use threads::lower_thread_priority;
 
 /// Re-exports of the core's types, for crates that must not depend on the core itself.
 pub use ledger_shard_core::apply::{
@@ -88,13 +88,13 @@ pub use ledger_shard_core::command::set_retention::SetRetention;
 pub use ledger_shard_core::command::system::{
     self, ActivateVault, BootstrapCluster, CreateNamespace, CreateNamespaceAs, CreateShards,
     CreateVault, DeleteNamespace, DeleteVault, FIRST_OWNER_EPOCH, FinishDeleteVault, Founder,
-    RaiseFeatureLevel, RegisterNode, RenameNamespace, RestoreVault, SystemCommand, SystemRefusal,
+    RaiseFeatureLevel, RegisterNode, RenameNamespace, RestoreVault, SystemCommand, SystemRejection,
     SystemResult,
 };
 pub use ledger_shard_core::command::{CommittedWrite, WriteCommand, WriteResult};
-pub use ledger_shard_core::command::{RestoreProgress, RestoreRefusal};
+pub use ledger_shard_core::command::{RestoreProgress, RestoreRejection};
 pub use ledger_shard_core::destruction::ReleasedVault;
-pub use ledger_shard_core::disks::{DiskRoom, RoomLimits, SyncComparison};
+pub use ledger_shard_core::disks::{DiskRoom, FreeSpaceLimits, SyncComparison};
 pub use ledger_shard_core::effects::{
     ConfState, FetchSnapshot, Lane, MemberChange, MemberProgress, Now, OutMessage, RaftMessage,
     Refusal, Replica, ReplicaBoot, ReplicaStatus, Role, SnapshotPhase,
@@ -112,7 +112,7 @@ pub use ledger_shard_core::quorum_contact;
 pub use ledger_shard_core::quorum_recovery::QuorumRecovery;
 pub use ledger_shard_core::refused_message::MessageFault;
 pub use ledger_shard_core::rows::{
-    self, SequenceContract, ShardRow, VaultRow, VaultStatus, checkpoint_key, decode_checkpoint,
+    self, DedupMode, ShardRow, VaultRow, VaultStatus, checkpoint_key, decode_checkpoint,
 };
 pub use ledger_shard_core::snapshot::{SnapshotFile, SnapshotId, SnapshotManifest};
 pub use ledger_shard_core::view::{Family, RowWrite, StateView};

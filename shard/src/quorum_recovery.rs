@@ -20,12 +20,12 @@ use thiserror::Error;
 use tracing::error;
 
 use crate::boot::{BootError, load_shard, read_head};
-use crate::damage::is_passing;
+use crate::damage::is_transient_error;
 use crate::fail_point;
 use crate::reads::StoreView;
 use crate::snapshots::owned_vaults::owned_vaults;
 use crate::snapshots::{SnapshotError, install_marker_key};
-use crate::stages::{apply_or_restart, replace_beginning};
+use crate::stages::{apply_or_restart, replace_log_prefix};
 use crate::store::{Store, StoreError};
 
 /// Entries that are applied as one batch.
@@ -63,7 +63,7 @@ impl From<ShardRowsError> for RecoveryError {
 }
 
 /// A replica undergoing quorum recovery.
-pub(crate) struct LoneReplica<'a> {
+pub(crate) struct RecoveringReplica<'a> {
     pub(crate) store: &'a Store,
     pub(crate) node: NodeId,
     /// The state machine, which must reload the changed rows.
@@ -71,7 +71,7 @@ pub(crate) struct LoneReplica<'a> {
     pub(crate) recovery: QuorumRecovery,
 }
 
-impl LoneReplica<'_> {
+impl RecoveringReplica<'_> {
     /// Makes the replica the sole member of its shard. Returns false if it already is, or if the node has a different
     /// replica.
     pub(crate) fn run(&self) -> Result<bool, RecoveryError> {
@@ -140,7 +140,7 @@ impl LoneReplica<'_> {
             let others = all.iter().filter(|vault| part.binary_search(vault).is_err());
             let entries = self.without(entries, &others.copied().collect())?;
             match self.try_apply(replica, &entries) {
-                Err(detail) if is_passing(&detail) => Err(RecoveryError::Apply(detail)),
+                Err(detail) if is_transient_error(&detail) => Err(RecoveryError::Apply(detail)),
                 tried => Ok(tried.is_err()),
             }
         })
@@ -179,7 +179,9 @@ impl LoneReplica<'_> {
             for &vault in vaults {
                 let row = match query::stored_row(&view, vault) {
                     Ok(row) => row,
-                    Err(error) if is_passing(&error.to_string()) => return Err(error.into()),
+                    Err(error) if is_transient_error(&error.to_string()) => {
+                        return Err(error.into());
+                    }
                     // The vault is unusable regardless of its row, and must not block the others.
                     Err(error) => {
                         error!(%vault, %error, "failed to read vault; it remains closed");
@@ -208,7 +210,7 @@ impl LoneReplica<'_> {
         let value = value.map_err(ShardRowsError::Read)?.unwrap_or_default();
         let row = ShardRow::decode(&value).map_err(|source| self.malformed(source))?;
         let mut batch = self.store.batch(0);
-        replace_beginning(&mut batch, shard, &hard_state, &local);
+        replace_log_prefix(&mut batch, shard, &hard_state, &local);
         batch.put(Family::Vaults, &key, &self.recovery.shard_row(&row).encode());
         // The log may have lost entries. Peers would normally restore them before the replica votes again, but none
         // remain.

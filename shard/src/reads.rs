@@ -22,7 +22,7 @@ use ledger_types::{Digest, ShardId, StateKey, VaultRef};
 use parking_lot::Mutex;
 use rocksdb::{ReadOptions, Snapshot};
 
-use crate::damage::{DamagedReplicas, is_passing};
+use crate::damage::{CorruptReplicas, is_transient_error};
 use crate::store::{Store, StoreError, engine};
 
 mod replicas;
@@ -74,7 +74,7 @@ impl<'a> StoreView<'a> {
 
 impl StateView for StoreView<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, ReadFault> {
-        simulated_shortage(family)?;
+        injected_exhaustion(family)?;
         let found = self.store.db().get_cf_opt(self.store.family(family), key, &self.options());
         Ok(found.map_err(|error| engine("read", error))?)
     }
@@ -84,7 +84,7 @@ impl StateView for StoreView<'_> {
         family: Family,
         keys: &[Vec<u8>],
     ) -> Result<Vec<Option<Vec<u8>>>, ReadFault> {
-        simulated_shortage(family)?;
+        injected_exhaustion(family)?;
         let (handle, is_sorted) = (self.store.family(family), keys.is_sorted());
         let found = self.store.db();
         let found = found.batched_multi_get_cf_opt(handle, keys, is_sorted, &self.options());
@@ -109,7 +109,7 @@ impl StateView for StoreView<'_> {
 
 /// Fail point that simulates file descriptor exhaustion for reads of one or all column families.
 #[allow(clippy::unnecessary_wraps, reason = "it fails only with fail points")]
-fn simulated_shortage(_family: Family) -> Result<(), ReadFault> {
+fn injected_exhaustion(_family: Family) -> Result<(), ReadFault> {
     #[cfg(feature = "failpoints")]
     {
         let is_meant = |only: Option<String>| only.is_none_or(|only| only == _family.name());
@@ -204,7 +204,7 @@ pub struct StateReader {
     store: Arc<Store>,
     applier: Arc<Mutex<Applier>>,
     past: Arc<Mutex<PastTrees>>,
-    damages: Arc<DamagedReplicas>,
+    damages: Arc<CorruptReplicas>,
 }
 
 impl std::fmt::Debug for StateReader {
@@ -217,7 +217,7 @@ impl StateReader {
     pub(crate) fn new(
         store: Arc<Store>,
         applier: Arc<Mutex<Applier>>,
-        damages: Arc<DamagedReplicas>,
+        damages: Arc<CorruptReplicas>,
     ) -> StateReader {
         let past = Arc::new(Mutex::new(PastTrees::new(PAST_TREES_BYTES_MAX)));
         StateReader { store, applier, past, damages }
@@ -227,7 +227,7 @@ impl StateReader {
     fn seen<T>(&self, vault: VaultRef, answer: Result<T, QueryError>) -> Result<T, QueryError> {
         if let Err(QueryError::Fault(fault)) = &answer {
             let detail = fault.to_string();
-            if !is_passing(&detail)
+            if !is_transient_error(&detail)
                 && let Some(owner) = owner_of(&self.store, vault)
             {
                 self.damages.unreadable(owner, &format!("vault {vault}: {detail}"));

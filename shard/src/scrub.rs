@@ -14,7 +14,7 @@ use ledger_types::ShardId;
 use tracing::{error, warn};
 
 use crate::Fatal;
-use crate::damage::{DamagedReplicas, is_passing};
+use crate::damage::{CorruptReplicas, is_transient_error};
 use crate::metrics::Metrics;
 use crate::reads::read_piece;
 use crate::snapshots::owned_vaults::StoredShards;
@@ -28,7 +28,7 @@ const RANGE_BYTES: u64 = 4 << 10;
 /// Bytes charged for each shard, so that a pass over thousands of empty shards is not a continuous load.
 const SHARD_BYTES: u64 = 64 << 10;
 /// Pause between two passes.
-const PASS_PAUSE: Duration = Duration::from_secs(10);
+const SCRUB_PASS_INTERVAL: Duration = Duration::from_secs(10);
 /// Scrub rate after corruption was found, since adjacent data may be corrupt too.
 const URGENT_BYTES_PER_SECOND: u64 = 64 << 20;
 /// Scheduler wait time after a pause above which the CPUs count as busy.
@@ -44,7 +44,7 @@ const FLUSH_MISSES_MAX: u32 = 30;
 /// The scrub of one store.
 pub(crate) struct Scrub<'a> {
     pub(crate) store: &'a Store,
-    pub(crate) damages: &'a DamagedReplicas,
+    pub(crate) damages: &'a CorruptReplicas,
     pub(crate) metrics: &'a Metrics,
     pub(crate) fatal: &'a Fatal,
     /// Scrub rate; 0 to scrub only after corruption was found.
@@ -52,7 +52,7 @@ pub(crate) struct Scrub<'a> {
     /// Sleeps for the given time. Returns true if the node is shutting down.
     pub(crate) wait: &'a dyn Fn(Duration) -> bool,
     /// Returns this thread's total scheduler wait time, in nanoseconds.
-    pub(crate) processor_wait_ns: &'a dyn Fn() -> u64,
+    pub(crate) cpu_wait_ns: &'a dyn Fn() -> u64,
 }
 
 /// The node is stopping.
@@ -73,7 +73,7 @@ impl Scrub<'_> {
             let found = counted.replicas_damaged;
             let rate = match found > seen {
                 true => URGENT_BYTES_PER_SECOND,
-                false if rested >= PASS_PAUSE => self.bytes_per_second,
+                false if rested >= SCRUB_PASS_INTERVAL => self.bytes_per_second,
                 false => 0,
             };
             let passed = if rate > 0 {
@@ -108,13 +108,13 @@ impl Scrub<'_> {
             }
             if !self.damages.holds(shard)
                 && let Err(error) = self.state(shard, rate)?
-                && !is_passing(&error)
+                && !is_transient_error(&error)
             {
                 self.damages.unreadable(shard, &error);
             }
             let log = raft_shard_range(shard);
             if let Err(error) = self.range(Family::Raft, log, rate)?
-                && !is_passing(&error.to_string())
+                && !is_transient_error(&error.to_string())
             {
                 self.damages.log_unreadable(shard, &error.to_string());
             }
@@ -160,7 +160,7 @@ impl Scrub<'_> {
     fn report(&self, reason: NotRepaired) {
         let NotRepaired::Shards(shards) = reason else { return };
         for (shard, detail) in shards {
-            if !is_passing(&detail) {
+            if !is_transient_error(&detail) {
                 self.damages.unreadable(shard, &detail);
             }
         }
@@ -171,7 +171,7 @@ impl Scrub<'_> {
         // Their keys are text.
         let all = (Vec::new(), vec![u8::MAX]);
         match self.range(Family::Meta, all, rate)? {
-            Err(error) if !is_passing(&error.to_string()) => {
+            Err(error) if !is_transient_error(&error.to_string()) => {
                 let advice = "replace this node's disk while all other nodes are ready";
                 error!(%error, advice, "node-local rows are corrupt; the node may fail to restart");
                 Ok(true)
@@ -234,11 +234,11 @@ impl Scrub<'_> {
     /// Sleeps before the next chunk; longer while the CPUs are busy, unless corruption was found. Returns true if the
     /// node is shutting down.
     fn rest(&self, pause: Duration, rate: u64) -> bool {
-        let before_ns = (self.processor_wait_ns)();
+        let before_ns = (self.cpu_wait_ns)();
         if (self.wait)(pause) {
             return true;
         }
-        let waited_ns = (self.processor_wait_ns)().saturating_sub(before_ns);
+        let waited_ns = (self.cpu_wait_ns)().saturating_sub(before_ns);
         let yields = waited_ns >= BUSY_WAIT_NS && rate != URGENT_BYTES_PER_SECOND;
         yields && (self.wait)(pause * (BUSY_FACTOR - 1))
     }
@@ -270,12 +270,12 @@ mod tests {
     fn with_paced_scrub(
         store: &Store,
         wait: &dyn Fn(Duration) -> bool,
-        processor_wait_ns: &dyn Fn() -> u64,
+        cpu_wait_ns: &dyn Fn() -> u64,
         check: impl FnOnce(Scrub<'_>),
     ) {
         let metrics: Arc<Metrics> = Arc::default();
         let (events, _reported) = bounded(16);
-        let damages = DamagedReplicas::new(events, metrics.clone());
+        let damages = CorruptReplicas::new(events, metrics.clone());
         let fatal = abort_process();
         check(Scrub {
             store,
@@ -284,7 +284,7 @@ mod tests {
             fatal: &fatal,
             bytes_per_second: 0,
             wait,
-            processor_wait_ns,
+            cpu_wait_ns,
         });
     }
 
@@ -369,7 +369,9 @@ mod tests {
         let scanned = StoreView::live(&store).scan(Family::Vaults, &first, &end, &mut |_, _| true);
         assert!(scanned.is_err(), "the other shard's row is in the same block");
         with_scrub(&store, |scrub| {
-            let Ok(Err(found)) = scrub.state(shard, RATE) else { panic!("expected a corrupt value") };
+            let Ok(Err(found)) = scrub.state(shard, RATE) else {
+                panic!("expected a corrupt value")
+            };
             assert!(found.starts_with("vault 1/2"), "{found}");
         });
     }

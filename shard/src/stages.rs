@@ -33,8 +33,8 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 use crate::callbacks::{AppliedCommand, BlockListener, RowsCompletion};
-use crate::clock::processor_wait_ns;
-use crate::damage::{DamagedReplicas, is_passing, outlast_shortage};
+use crate::clock::cpu_wait_ns;
+use crate::damage::{CorruptReplicas, is_transient_error, retry_on_exhaustion};
 use crate::ingress::{ExclusiveJob, WriteWaiter};
 use crate::metrics::{Metrics, SYNC_BUCKETS};
 use crate::reads::{StoreView, owner_of, scan};
@@ -141,9 +141,9 @@ impl LogSink {
         }
         if must_sync {
             let begin = Instant::now();
-            let before_ns = self.is_measured(begin).then(processor_wait_ns);
+            let before_ns = self.is_measured(begin).then(cpu_wait_ns);
             self.store.sync()?;
-            let stalled_ns = before_ns.map(|before| processor_wait_ns().saturating_sub(before));
+            let stalled_ns = before_ns.map(|before| cpu_wait_ns().saturating_sub(before));
             let ns = u64::try_from(begin.elapsed().as_nanos()).unwrap_or(u64::MAX);
             count_sync(&self.metrics, shards_of(log_batches), ns, stalled_ns);
             crash_point!("crash::log_synced");
@@ -200,8 +200,8 @@ impl LogSink {
 
 /// A shard's [`PromiseRow`]; the default if it is corrupt.
 pub(crate) fn stored_promise(store: &Store, shard: ShardId) -> PromiseRow {
-    let row = outlast_shortage(|| store.meta(&promise_key(shard)));
-    let is_short = row.as_ref().is_err_and(|error| is_passing(&error.to_string()));
+    let row = retry_on_exhaustion(|| store.meta(&promise_key(shard)));
+    let is_short = row.as_ref().is_err_and(|error| is_transient_error(&error.to_string()));
     assert!(!is_short, "a replica must not vote before its stored term is read: {row:?}");
     row.ok().flatten().and_then(|row| PromiseRow::decode(&row).ok()).unwrap_or_default()
 }
@@ -225,7 +225,7 @@ fn add_persist(batch: &mut StoreBatch<'_>, one: &Persist) {
 
 /// Replaces a shard's Raft rows before its first retained entry. Uses a single range delete, so that readers skip any
 /// corrupt rows among them.
-pub(crate) fn replace_beginning(
+pub(crate) fn replace_log_prefix(
     batch: &mut StoreBatch<'_>,
     shard: ShardId,
     hard_state: &HardState,
@@ -246,7 +246,7 @@ fn add_truncation(batch: &mut StoreBatch<'_>, one: &TruncateLog) {
         replica_id: one.replica_id,
     };
     if let Some(hard_state) = &one.replaced {
-        return replace_beginning(batch, one.shard, hard_state, &local);
+        return replace_log_prefix(batch, one.shard, hard_state, &local);
     }
     assert!(one.first <= one.index, "the prefix to truncate must not be empty");
     for index in one.first..=one.index {
@@ -337,7 +337,7 @@ pub(crate) struct ApplyStage {
     pub(crate) applier: Arc<Mutex<Applier>>,
     pub(crate) listener: Arc<dyn BlockListener>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) damages: Arc<DamagedReplicas>,
+    pub(crate) damages: Arc<CorruptReplicas>,
     pub(crate) fatal: Fatal,
     pub(crate) threads: ApplyThreads,
     pub(crate) output: ApplyOutput,
@@ -367,9 +367,9 @@ impl ApplyStage {
         for one in batch.chunks(1) {
             let shard = one[0].shard;
             if !self.damages.is_stopped(shard) {
-                let applied = outlast_shortage(|| self.apply_entries(one, waiting, inputs));
+                let applied = retry_on_exhaustion(|| self.apply_entries(one, waiting, inputs));
                 let Err(fault) = applied else { continue };
-                if is_passing(&fault) {
+                if is_transient_error(&fault) {
                     self.fatal.end(&fault);
                 }
                 self.damages.stopped(shard, &fault);
@@ -437,7 +437,7 @@ impl ApplyStage {
                 self.listener.contradiction(noted);
                 false
             }
-            Err(QueryError::Fault(fault)) if !is_passing(&fault.to_string()) => {
+            Err(QueryError::Fault(fault)) if !is_transient_error(&fault.to_string()) => {
                 if let Some(owner) = owner_of(&self.store, noted.vault) {
                     self.damages.unreadable(owner, &format!("vault {}: {fault}", noted.vault));
                 }
@@ -510,7 +510,7 @@ pub(crate) fn apply_or_restart(
 
 /// Changes rows that the state machine caches, and evicts them before it can read again. `applier` is `None` during
 /// startup.
-pub(crate) fn change_alone<T, E>(
+pub(crate) fn with_applier_locked<T, E>(
     applier: Option<&Mutex<Applier>>,
     shard: ShardId,
     vaults: &[VaultRef],

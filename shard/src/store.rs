@@ -18,14 +18,14 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ledger_shard_core::disks::RoomLimits;
+use ledger_shard_core::disks::FreeSpaceLimits;
 use ledger_shard_core::rows::{VAULT_FAMILIES, vault_range};
 use ledger_shard_core::view::Family;
 use ledger_types::{ClusterId, StoreId, VaultRef};
 use parking_lot::Mutex;
 use rocksdb::{CompactOptions, DB, ReadOptions};
 
-use crate::damage::is_passing;
+use crate::damage::is_transient_error;
 
 pub(crate) use bad_block::BadBlock;
 pub use disk_space::{DiskSpace, Reserve};
@@ -64,7 +64,7 @@ pub struct Store {
     boots: u64,
     key: NodeKeySeed,
     directory: PathBuf,
-    room_limits: RoomLimits,
+    room_limits: FreeSpaceLimits,
     reserve: Reserve,
     // Declared last: the lock outlives the database.
     _lock: File,
@@ -95,7 +95,10 @@ impl Store {
         if space.free_bytes < room_limits.full_bytes
             && reserve.release_for_start().is_ok_and(|held| held)
         {
-            tracing::warn!(free_bytes = space.free_bytes, "disk is full; released the disk reserve to start");
+            tracing::warn!(
+                free_bytes = space.free_bytes,
+                "disk is full; released the disk reserve to start"
+            );
         }
         let memory = options::SharedMemory::new(config);
         let path = directory.join(DATABASE_DIRECTORY);
@@ -175,7 +178,7 @@ impl Store {
     }
 
     /// The thresholds at which that disk counts as low and as full.
-    pub fn room_limits(&self) -> RoomLimits {
+    pub fn room_limits(&self) -> FreeSpaceLimits {
         self.room_limits
     }
 
@@ -245,7 +248,7 @@ impl Store {
     }
 
     /// Cancels compactions, including those that [`Store::reclaim`] waits for. Nothing may be written afterwards.
-    pub fn stop_rewriting(&self) {
+    pub fn cancel_compactions(&self) {
         self.db.cancel_all_background_work(false);
     }
 
@@ -323,7 +326,7 @@ impl Store {
     fn check_own_rows(&self) -> Result<(), OpenError> {
         for prefix in OWN_PREFIXES {
             match self.scan_meta(prefix, &mut |_, _| {}) {
-                Err(source) if !is_passing(&source.detail) => {
+                Err(source) if !is_transient_error(&source.detail) => {
                     return Err(OpenError::OwnRows { directory: self.directory.clone(), source });
                 }
                 read => read?,

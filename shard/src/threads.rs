@@ -22,7 +22,7 @@ pub(crate) fn spawn(
 }
 
 /// Lowers the calling thread's CPU priority. Has no effect if the OS denies it.
-pub fn stand_back() {
+pub fn lower_thread_priority() {
     const NICE: i32 = 10;
     if let Err(error) = rustix::process::setpriority_process(None, NICE) {
         tracing::debug!(%error, "failed to lower thread priority");

@@ -32,7 +32,7 @@ pub enum Act {
     /// An idle client starts a request, if there is one.
     Request(Request),
     /// A fault or an operator command.
-    Fault(DrawnFault),
+    Fault(FaultAction),
     /// Heals all faults and starts the final checks.
     Heal,
 }
@@ -90,7 +90,7 @@ pub enum RequestKind {
 /// A fault with all its random parameters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct DrawnFault {
+pub struct FaultAction {
     /// Kind of fault.
     pub fault: Fault,
     /// The affected node.
@@ -174,7 +174,7 @@ impl Author {
         }
     }
 
-    fn trouble(&mut self, swarm: &Swarm, weights: u64) -> DrawnFault {
+    fn trouble(&mut self, swarm: &Swarm, weights: u64) -> FaultAction {
         let mut drawn = self.chance.below(weights);
         let chosen = swarm.weights.iter().find(|(_, weight)| {
             let is_it = drawn < *weight;
@@ -183,7 +183,7 @@ impl Author {
         });
         let chance = &mut self.chance;
         let length = chance.pick(&[100_000, 1_000_000, 1_000_000, 6_000_000]);
-        DrawnFault {
+        FaultAction {
             fault: chosen.expect("drawn below the sum of weights").0,
             node: chance.below(swarm.nodes as u64) as u32,
             other: chance.below(1 << swarm.nodes) as u32,

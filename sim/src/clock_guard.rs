@@ -72,7 +72,7 @@ impl World {
 
     /// Corrects all skewed clocks except as many as the smallest shard tolerates. Called when a replica starts without
     /// knowing its membership: until it has state, its node may know only smaller shards, and compares fewer clocks.
-    pub(crate) fn set_clocks_right(&mut self) {
+    pub(crate) fn correct_skewed_clocks(&mut self) {
         let wrong = self.nodes.iter_mut().filter(|node| node.clock.wall_offset_ms() != 0);
         wrong.skip((VOTERS_MIN - 1) / 2).for_each(|node| node.clock.set_wall_offset(0));
     }
@@ -113,7 +113,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actions::DrawnFault;
+    use crate::actions::FaultAction;
     use crate::faults::{Fault, Repair};
 
     #[test]
@@ -122,7 +122,7 @@ mod tests {
         let mut members = world.plans[0].members.keys().copied();
         let place = members.find(|place| world.may_lose(*place)).expect("no fault is left");
         let node = place as u32;
-        let wipe = DrawnFault { fault: Fault::Wipe, node, other: 0, group: 0, for_us: 1, pick: 0 };
+        let wipe = FaultAction { fault: Fault::Wipe, node, other: 0, group: 0, for_us: 1, pick: 0 };
         world.trouble(wipe);
         assert!(world.nodes[place].is_lost);
         world.nodes.iter_mut().for_each(|node| node.clock.set_wall_offset(60_000));

@@ -13,7 +13,7 @@ use ledger_shard_core::view::{Family, StateView};
 use ledger_types::{ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use crate::actions::DrawnFault;
+use crate::actions::FaultAction;
 use crate::boot;
 use crate::damage::SCRUB_US;
 use crate::disk::Disk;
@@ -95,8 +95,8 @@ pub(crate) enum Repair {
 
 impl World {
     /// Executes a fault if it is possible now.
-    pub(crate) fn trouble(&mut self, trouble: DrawnFault) {
-        let DrawnFault { fault, for_us, pick, .. } = trouble;
+    pub(crate) fn trouble(&mut self, trouble: FaultAction) {
+        let FaultAction { fault, for_us, pick, .. } = trouble;
         let place = trouble.node as usize % self.nodes.len();
         let happened = match fault {
             Fault::Partition | Fault::OneWay => self.cut_links(trouble, place),
@@ -153,8 +153,8 @@ impl World {
                 self.later(for_us, Repair::Quiet);
                 true
             }
-            Fault::Stranger => self.stranger_speaks(trouble, place),
-            Fault::Liar => self.member_lies(trouble, place),
+            Fault::Stranger => self.forge_from_unknown_peer(trouble, place),
+            Fault::Liar => self.forge_from_member(trouble, place),
             Fault::Echo => self.echo(trouble),
             Fault::Resize => {
                 self.order_resize(trouble.group as usize % self.plans.len(), place, pick)
@@ -164,7 +164,7 @@ impl World {
         *counts.entry(fault.name()).or_default() += 1;
     }
 
-    fn order(&mut self, trouble: DrawnFault, place: usize) -> bool {
+    fn order(&mut self, trouble: FaultAction, place: usize) -> bool {
         let number = trouble.group as usize % self.plans.len();
         let shard = ShardId(number as u64);
         let other = trouble.pick as usize % self.nodes.len();
@@ -191,7 +191,7 @@ impl World {
         }
     }
 
-    fn cut_links(&mut self, trouble: DrawnFault, place: usize) -> bool {
+    fn cut_links(&mut self, trouble: FaultAction, place: usize) -> bool {
         let is_in = |node: usize| trouble.other >> node & 1 == 1;
         let mut links = Vec::new();
         for from in 0..self.nodes.len() {
@@ -213,7 +213,7 @@ impl World {
 
     /// Schedules the end of a fault.
     fn later(&mut self, wait_us: u64, mend: Repair) {
-        let epoch = self.mend_epoch;
+        let epoch = self.heal_epoch;
         self.after(wait_us, Event::Repair { epoch, mend });
     }
 
@@ -334,7 +334,10 @@ impl World {
         // If one replica lost both its log and its state, the budget was checked before the second corruption.
         if !self.is_doomed(place) && !self.may_lose(place) {
             let parts = self.damaged_parts(place);
-            self.fail("corruption stays within budget", format!("node {place} is lost for {parts:?}"));
+            self.fail(
+                "corruption stays within budget",
+                format!("node {place} is lost for {parts:?}"),
+            );
         }
         self.counts.disks_refused += 1;
         self.crash(place, 0);
@@ -370,7 +373,7 @@ impl World {
     /// Heals all faults at once.
     pub(crate) fn heal(&mut self) {
         self.report(|| "all faults healed".to_owned());
-        self.mend_epoch += 1;
+        self.heal_epoch += 1;
         self.phase = Phase::Recovering(self.now);
         self.network.heal();
         self.hostile.end_noise();

@@ -18,7 +18,7 @@ use crate::snapshots::owned_vaults;
 use crate::world::{Phase, World};
 
 /// Timeout for the cluster to become healthy after all faults are healed.
-const RECOVERY_US_MAX: Micros = 240_000_000;
+const RECOVERY_TIMEOUT_US: Micros = 240_000_000;
 /// Column families that are identical on all replicas. For history, only the part that every replica retains. Tree
 /// pages are excluded, because each replica flushes them independently.
 const SAME_FAMILIES: [Family; 4] =
@@ -45,7 +45,9 @@ impl World {
                 self.counts.recovery_us += self.now - since;
                 self.phase = Phase::Done;
             }
-            Some(what) if self.now > since + RECOVERY_US_MAX => self.fail("cluster recovers", what),
+            Some(what) if self.now > since + RECOVERY_TIMEOUT_US => {
+                self.fail("cluster recovers", what)
+            }
             Some(_) => {}
         }
     }
@@ -78,7 +80,9 @@ impl World {
             // If all members have skewed clocks, there is no better leader.
             let has_better = plan.members.keys().any(|place| !self.has_wrong_clock(*place));
             if self.has_wrong_clock(leader) && has_better {
-                return Some(format!("shard {shard} is led by node {leader}, whose clock is skewed"));
+                return Some(format!(
+                    "shard {shard} is led by node {leader}, whose clock is skewed"
+                ));
             }
             let places = plan.members.keys().chain(plan.learner.as_ref().map(|(place, _)| place));
             for &place in places {
@@ -89,7 +93,9 @@ impl World {
                 let is_leader = (status.role == Role::Leader) == (place == leader);
                 if !is_level || !is_leader || status.snapshot != SnapshotPhase::None {
                     let leader = self.nodes[leader].status(shard);
-                    let text = format!("shard {shard} on node {place}, last committed index {last}: {status:?}");
+                    let text = format!(
+                        "shard {shard} on node {place}, last committed index {last}: {status:?}"
+                    );
                     return Some(format!("{text}; its leader: {leader:?}"));
                 }
             }
@@ -110,7 +116,9 @@ impl World {
                 match self.contents(place, shard, &floors) {
                     Err(detail) => return self.fail("contents", format!("node {place}: {detail}")),
                     Ok(print) if *first.get_or_insert(print) != print => {
-                        let detail = format!("shard {shard} on node {place} differs from its other replicas");
+                        let detail = format!(
+                            "shard {shard} on node {place} differs from its other replicas"
+                        );
                         return self.fail("identical replicas", detail);
                     }
                     Ok(print) => self.print.number(print.value() as u64),
@@ -191,7 +199,9 @@ impl World {
         }
         match row.status {
             VaultStatus::Purged if self.checker.may_be_purged(vault) => return Ok(()),
-            VaultStatus::Purged => return Err(format!("vault {vault} was purged without a request")),
+            VaultStatus::Purged => {
+                return Err(format!("vault {vault} was purged without a request"));
+            }
             _ if self.checker.is_purged(vault) => {
                 return Err(format!("vault {vault} should be purged, but is not"));
             }

@@ -35,11 +35,11 @@ const SIBLINGS: [ShardId; 2] = [ShardId(1), ShardId(2)];
 /// A third one, on any nodes.
 const FAR: ShardId = ShardId(3);
 /// Probability per poll, per million, that an operator requests a move.
-const ASKED_SHARE: u64 = 300_000;
+const MOVE_REQUEST_PPM: u64 = 300_000;
 /// Share of the moves, per million, that go to other nodes.
-const FAR_SHARE: u64 = 200_000;
+const RELOCATION_PPM: u64 = 200_000;
 /// Probability per poll, per million, that an earlier command is proposed again.
-const REPEATED_SHARE: u64 = 200_000;
+const COMMAND_REPLAY_PPM: u64 = 200_000;
 /// The maximum write pause passed to relocations. The simulator does not measure it.
 const PAUSE_MAX_MS: u32 = 100;
 /// Deadline of a command on a node, in milliseconds.
@@ -104,7 +104,7 @@ impl HandOvers {
     }
 
     /// The owner in a client's routing table, which is sometimes stale.
-    pub(crate) fn believed_owner(&mut self, vault: VaultRef) -> Owner {
+    pub(crate) fn cached_owner(&mut self, vault: VaultRef) -> Owner {
         match self.owners.get(&vault) {
             Some(owners) if self.chance.hits(100_000) => owners[self.chance.place(owners.len())],
             _ => self.owner(vault),
@@ -136,7 +136,8 @@ impl HandOvers {
         for row in rows.iter().filter(owned) {
             let shard = row.key[1..9].try_into().expect("an owned table key contains a shard");
             let shard = ShardId(u64::from_be_bytes(shard));
-            let vault = VaultRef::from_prefix(&row.key[9..]).expect("an owned table key contains a vault");
+            let vault =
+                VaultRef::from_prefix(&row.key[9..]).expect("an owned table key contains a vault");
             if let Some(Ok(line)) = row.value.as_deref().map(OwnedRow::decode) {
                 self.check_line(vault, shard, line)?;
             }
@@ -275,7 +276,7 @@ impl World {
     /// Replays an earlier command, simulating a stale driver or a delayed message.
     fn repeat_command(&mut self) {
         let hand_overs = &mut self.hand_overs;
-        if hand_overs.commands.is_empty() || !hand_overs.chance.hits(REPEATED_SHARE) {
+        if hand_overs.commands.is_empty() || !hand_overs.chance.hits(COMMAND_REPLAY_PPM) {
             return;
         }
         let number = hand_overs.chance.place(hand_overs.commands.len());
@@ -287,13 +288,13 @@ impl World {
     /// An operator asks for a move of one vault, or of all that are in its shard.
     fn ask_for_move(&mut self) {
         let chance = &mut self.hand_overs.chance;
-        if !chance.hits(ASKED_SHARE) {
+        if !chance.hits(MOVE_REQUEST_PPM) {
             return;
         }
         let known = &self.clients.vaults;
         let chosen = known[chance.place(known.len())].1;
         let (are_all, is_far, sibling) =
-            (chance.hits(300_000), chance.hits(FAR_SHARE), SIBLINGS[chance.place(2)]);
+            (chance.hits(300_000), chance.hits(RELOCATION_PPM), SIBLINGS[chance.place(2)]);
         let source = self.hand_overs.owner(chosen).0;
         let is_meant = |vault: &VaultRef| are_all && self.hand_overs.owner(*vault).0 == source;
         let vaults = known.iter().map(|(_, vault)| *vault);
@@ -358,7 +359,7 @@ impl World {
     }
 
     /// True if the replicas of two shards are on the same nodes, and none is joining or leaving.
-    fn are_beside(&self, one: ShardId, other: ShardId) -> bool {
+    fn are_colocated(&self, one: ShardId, other: ShardId) -> bool {
         let is_still = |plan: &&ShardPlan| plan.change.is_none() && plan.learner.is_none();
         let one = self.plan_of(one).filter(is_still);
         let other = self.plan_of(other).filter(is_still);
@@ -368,7 +369,7 @@ impl World {
     /// True if every node of two shards could confirm a release now. Production checks this with a dry run.
     fn can_confirm(&self, one: ShardId, other: ShardId) -> bool {
         let has_all = |shard| self.plan_of(shard).is_some_and(|plan| self.has_all_copies(plan));
-        self.are_beside(one, other) && has_all(one) && has_all(other)
+        self.are_colocated(one, other) && has_all(one) && has_all(other)
     }
 
     /// True if an ownership transfer between two shards could begin now.

@@ -165,7 +165,10 @@ impl World {
             )
         });
         let Some(process) = &mut self.nodes[place].process else { return };
-        let seen = process.shards.get_mut(&shard).expect("a replica reports its status only after it has started");
+        let seen = process
+            .shards
+            .get_mut(&shard)
+            .expect("a replica reports its status only after it has started");
         assert_eq!(seen.replica_id, status.replica_id, "a node has one replica of a shard");
         (seen.role, seen.term) = (role, term);
         self.counts.quiesced += u64::from(status.is_quiesced);
@@ -243,7 +246,7 @@ impl World {
         let outcome = self.checker.booted(&record);
         self.require(outcome);
         if record.conf_state.voters.is_empty() {
-            self.set_clocks_right();
+            self.correct_skewed_clocks();
         }
         let node = &mut self.nodes[place];
         let process = node.process.as_mut().expect("replicas start in a process");

@@ -13,7 +13,7 @@ use ledger_shard_core::message_checksum;
 use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 use prost::Message as _;
 
-use crate::actions::DrawnFault;
+use crate::actions::FaultAction;
 use crate::chance::{Chance, Purpose};
 use crate::raft_header::{self, APPEND, APPEND_RESPONSE, WireEntry, WireMessage};
 use crate::workload::EPOCH;
@@ -108,7 +108,7 @@ impl MessageForger {
 
 impl World {
     /// An unknown peer sends a message to a replica, as itself or in a member's name.
-    pub(crate) fn stranger_speaks(&mut self, trouble: DrawnFault, place: usize) -> bool {
+    pub(crate) fn forge_from_unknown_peer(&mut self, trouble: FaultAction, place: usize) -> bool {
         let Some(status) = self.replica_status(trouble, place) else { return false };
         let number = NOBODY + trouble.pick % 1_000;
         let members = &status.replicas;
@@ -116,12 +116,12 @@ impl World {
             0 => ReplicaId(number),
             _ => members[trouble.other as usize % members.len()].replica_id,
         };
-        let lie = any_lie(trouble.pick, &status);
-        self.hear_lie(place, (NodeId(number), from), &status, lie)
+        let lie = random_forgery(trouble.pick, &status);
+        self.deliver_forged(place, (NodeId(number), from), &status, lie)
     }
 
     /// A member sends a forged message: in another member's name, or about something that it may not decide.
-    pub(crate) fn member_lies(&mut self, trouble: DrawnFault, place: usize) -> bool {
+    pub(crate) fn forge_from_member(&mut self, trouble: FaultAction, place: usize) -> bool {
         let Some(status) = self.replica_status(trouble, place) else { return false };
         let others: Vec<_> =
             status.replicas.iter().filter(|one| one.replica_id != status.replica_id).collect();
@@ -130,8 +130,8 @@ impl World {
         };
         let other = others[(trouble.other as usize + 1) % others.len()];
         if other.replica_id != liar.replica_id && trouble.pick.is_multiple_of(2) {
-            let lie = any_lie(trouble.pick / 2, &status);
-            return self.hear_lie(place, (liar.node, other.replica_id), &status, lie);
+            let lie = random_forgery(trouble.pick / 2, &status);
+            return self.deliver_forged(place, (liar.node, other.replica_id), &status, lie);
         }
         let (term, last) = (status.term, status.last_index);
         // A leader may decide on a transfer, even if the receiver has not heard from it lately.
@@ -158,11 +158,11 @@ impl World {
                 WireMessage { kind, term: LATER_TERM, index, ..WireMessage::default() }
             }
         };
-        self.hear_lie(place, (liar.node, liar.replica_id), &status, lie)
+        self.deliver_forged(place, (liar.node, liar.replica_id), &status, lie)
     }
 
     /// Replays an old message, from a removed member if there is one.
-    pub(crate) fn echo(&mut self, trouble: DrawnFault) -> bool {
+    pub(crate) fn echo(&mut self, trouble: FaultAction) -> bool {
         let heard = &self.hostile.heard;
         let is_gone = |from: &NodeId| !self.places.contains_key(from);
         let gone: Vec<usize> = (0..heard.len()).filter(|&at| is_gone(&heard[at].0)).collect();
@@ -179,14 +179,14 @@ impl World {
         true
     }
 
-    fn replica_status(&self, trouble: DrawnFault, place: usize) -> Option<ReplicaStatus> {
+    fn replica_status(&self, trouble: FaultAction, place: usize) -> Option<ReplicaStatus> {
         let shard = ShardId(trouble.group as u64 % self.plans.len() as u64);
         let status = self.nodes[place].status(shard)?;
         // A replica that waits for its first snapshot has no state to lie about.
         (status.last_index > 0).then_some(status)
     }
 
-    fn hear_lie(
+    fn deliver_forged(
         &mut self,
         place: usize,
         (node, from): (NodeId, ReplicaId),
@@ -204,7 +204,7 @@ impl World {
 }
 
 /// A random forged message from a sender that must be rejected.
-fn any_lie(pick: u64, status: &ReplicaStatus) -> WireMessage {
+fn random_forgery(pick: u64, status: &ReplicaStatus) -> WireMessage {
     let (term, index) = (status.term + 1, status.last_index);
     let vote =
         WireMessage { kind: VOTE, term, index, log_term: status.term, ..WireMessage::default() };

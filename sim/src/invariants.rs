@@ -102,7 +102,10 @@ impl Checker {
             return Ok(());
         }
         if self.buried.contains(&message.from) {
-            return Err(("removed replicas stay stopped", format!("replica {} sent a message after its removal", message.from)));
+            return Err((
+                "removed replicas stay stopped",
+                format!("replica {} sent a message after its removal", message.from),
+            ));
         }
         let payload = &message.payload;
         let (is_vote, is_ack) =
@@ -241,7 +244,10 @@ impl Checker {
     pub(crate) fn booted(&mut self, record: &ReplicaBoot) -> CheckResult {
         let me = record.replica_id;
         if self.buried.contains(&me) {
-            return Err(("removed replicas stay stopped", format!("replica {me} started after its removal")));
+            return Err((
+                "removed replicas stay stopped",
+                format!("replica {me} started after its removal"),
+            ));
         }
         let before = self.replicas.insert(me, DurableState::default()).unwrap_or_default();
         let durable = self.replicas.get_mut(&me).expect("just put there");
@@ -254,7 +260,10 @@ impl Checker {
         durable.applied = record.applied;
         if record.applied < before.applied && !is_without_state(record) {
             let (was, now) = (before.applied, record.applied);
-            return Err(("monotonic applied index", format!("replica {me} had {was}, starts with {now}")));
+            return Err((
+                "monotonic applied index",
+                format!("replica {me} had {was}, starts with {now}"),
+            ));
         }
         let (was, now) = (before.hard_state, record.hard_state);
         let is_other_vote = was.vote != 0 && was.vote != now.vote;

@@ -44,7 +44,7 @@ mod times;
 mod workload;
 mod world;
 
-pub use actions::{Act, Action, DrawnFault, Request, RequestKind};
+pub use actions::{Act, Action, FaultAction, Request, RequestKind};
 pub use faults::Fault;
 pub use fingerprint::Fingerprint;
 pub use report::{Counts, Violation};

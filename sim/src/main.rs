@@ -145,7 +145,10 @@ fn report_failure(options: &Options, outcome: Outcome, arguments: &Arguments) ->
     let path = arguments.save.clone().unwrap_or_else(|| PathBuf::from(format!("sim-{seed}.jsonl")));
     save(&path, options, &shrunk.actions);
     let hand_over = if options.hands_over { " --hand-over" } else { "" };
-    println!("to rerun the seed: cargo xtask sim{hand_over} --seed {seed} --events {}", options.events);
+    println!(
+        "to rerun the seed: cargo xtask sim{hand_over} --seed {seed} --events {}",
+        options.events
+    );
     ExitCode::from(1)
 }
 

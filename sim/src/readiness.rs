@@ -18,7 +18,7 @@ use crate::node::Process;
 use crate::world::World;
 
 /// Ticks within which a leader has contacted a restarted node, as in production.
-const HEARING_TICKS: u32 = 20;
+const LEADER_CONTACT_TICKS: u32 = 20;
 /// Effectively disables the readiness timeout, after which the guarantee would not hold.
 const PATIENCE: Duration = Duration::from_secs(1_000_000);
 
@@ -32,7 +32,7 @@ pub(crate) struct Watch {
 impl Watch {
     /// The state for a process that starts now.
     pub(crate) fn new(now: Micros, tick_ms: u64) -> Watch {
-        let hearing_time = Duration::from_millis(tick_ms) * HEARING_TICKS;
+        let hearing_time = Duration::from_millis(tick_ms) * LEADER_CONTACT_TICKS;
         Watch { since: now, replicas: ReplicaWatch::new(hearing_time, PATIENCE) }
     }
 }

@@ -80,7 +80,7 @@ fn check_vault(disk: &Disk, shard: ShardId, vault: VaultRef) -> Result<(), Strin
     }
     check_chain(disk, vault, &row)?;
     check_state(disk, vault, &row)?;
-    check_the_rest(disk, vault, &row)?;
+    check_history_and_sessions(disk, vault, &row)?;
     if disk.is_damaged() { Ok(()) } else { check_pages(disk, vault, &row) }
 }
 
@@ -228,7 +228,7 @@ fn state_root(leaves: &[(&[u8], Digest)]) -> Digest {
 }
 
 /// Checks that rows of history and sessions belong to existing blocks, and that their number is right.
-fn check_the_rest(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), String> {
+fn check_history_and_sessions(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), String> {
     let (from, to) = vault_range(vault);
     for (key, value) in disk.range(Family::History, &from, &to) {
         let superseded = split_history_key(key).map(|(_, superseded, _)| superseded);
@@ -251,7 +251,9 @@ fn check_the_rest(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), St
     }
     match count == row.session_rows {
         true => Ok(()),
-        false => Err(format!("found {count} sessions, but the vault row counts {}", row.session_rows)),
+        false => {
+            Err(format!("found {count} sessions, but the vault row counts {}", row.session_rows))
+        }
     }
 }
 
@@ -312,9 +314,7 @@ fn check_versions(disk: &Disk, vault: VaultRef, row: &VaultRow) -> Result<(), St
     }
     match pages.keys().eq(&all) && retired == gone {
         true => Ok(()),
-        false => {
-            Err("its tree has unreachable pages or wrong retirement rows".to_owned())
-        }
+        false => Err("its tree has unreachable pages or wrong retirement rows".to_owned()),
     }
 }
 

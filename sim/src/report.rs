@@ -130,8 +130,7 @@ impl Counts {
             // Writing to a string cannot fail.
             let _ = writeln!(out, "{count:>14}  {text}");
         }
-        for (title, list) in [("faults", &self.faults), ("faults skipped", &self.misfits)]
-        {
+        for (title, list) in [("faults", &self.faults), ("faults skipped", &self.misfits)] {
             let items: Vec<String> =
                 list.iter().map(|(name, count)| format!("{name} {count}")).collect();
             let total: u64 = list.values().sum();

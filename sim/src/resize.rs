@@ -27,9 +27,9 @@ use crate::world::World;
 /// Minimum number of voters in a shard.
 pub(crate) const VOTERS_MIN: usize = 3;
 /// Probability per poll, per million, that a leader has a stale copy of the entity.
-const OLD_COPY_SHARE: u64 = 300_000;
+const STALE_COPY_PPM: u64 = 300_000;
 /// Probability per poll, per million, that a joining replica is abandoned, if allowed.
-const GIVE_UP_SHARE: u64 = 30_000;
+const ABANDON_PPM: u64 = 30_000;
 
 /// The entities of `_system` that commands about one shard need.
 #[derive(Default)]
@@ -234,21 +234,21 @@ impl World {
                 continue;
             }
             if is_changing {
-                self.give_up_newcomer(number);
+                self.abandon_joining_replica(number);
                 for place in 0..self.nodes.len() {
                     self.open(place, shard, true);
                 }
             }
             if let Some((place, status)) = self.leader(shard) {
-                self.follow_a_copy(number, place, &status);
+                self.step_with_cached_entity(number, place, &status);
             }
         }
     }
 
-    fn follow_a_copy(&mut self, number: usize, place: usize, status: &ReplicaStatus) {
+    fn step_with_cached_entity(&mut self, number: usize, place: usize, status: &ReplicaStatus) {
         let shard = status.shard;
         let count = self.resizes[&shard].copies.len();
-        let is_old = self.disks.hits(OLD_COPY_SHARE);
+        let is_old = self.disks.hits(STALE_COPY_PPM);
         let which = if is_old { self.disks.place(count) } else { count - 1 };
         let copy = self.resizes[&shard].copies[which].clone();
         self.counts.old_copies += u64::from(which + 1 < count);
@@ -273,13 +273,13 @@ impl World {
     }
 
     /// At most once per change, abandons a joining replica, and replaces it if a spare node exists.
-    fn give_up_newcomer(&mut self, number: usize) {
+    fn abandon_joining_replica(&mut self, number: usize) {
         let shard = self.plans[number].shard;
         let resize = &self.resizes[&shard];
         let entity = resize.entity();
         let voters = entity.replicas.iter().filter(|one| one.in_new_set).count();
         let Some(lost) = entity.incoming().next().map(|one| one.replica_id) else { return };
-        if !resize.may_give_up || !self.disks.hits(GIVE_UP_SHARE) {
+        if !resize.may_give_up || !self.disks.hits(ABANDON_PPM) {
             return;
         }
         let epoch = entity.epoch;

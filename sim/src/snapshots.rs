@@ -198,7 +198,8 @@ impl World {
         }
         let node = &mut self.nodes[place];
         let process = node.process.as_ref().expect("checked by the caller");
-        let mut installation = process.installing.get(&shard).expect("the installation is in progress").clone();
+        let mut installation =
+            process.installing.get(&shard).expect("the installation is in progress").clone();
         let InstallSnapshot { manifest, replica_id, hard_state, .. } = &installation.wanted;
         let Some(cut) = node.incoming.get(&shard).filter(|cut| cut.manifest.id == manifest.id)
         else {
@@ -373,7 +374,8 @@ pub(crate) fn owned_lines(
     disk.scan(Family::Vaults, &from, &to, &mut |key, value| {
         let owned = OwnedRow::decode(value).expect("rows are well-formed");
         if owned.state == OwnedState::Active {
-            let vault = VaultRef::from_prefix(&key[9..]).expect("an owned table key contains a vault");
+            let vault =
+                VaultRef::from_prefix(&key[9..]).expect("an owned table key contains a vault");
             lines.push((vault, owned.owner_epoch));
         }
         true

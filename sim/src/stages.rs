@@ -274,7 +274,10 @@ fn promise(disk: &Disk, one: &Persist) -> Option<RowWrite> {
 }
 
 fn add_truncation(rows: &mut Vec<RowWrite>, one: &TruncateLog) {
-    assert!(one.first <= one.index || one.replaced.is_some(), "the truncation must write something");
+    assert!(
+        one.first <= one.index || one.replaced.is_some(),
+        "the truncation must write something"
+    );
     let gone = one.first..=one.index;
     rows.extend(gone.map(|index| delete(Family::Raft, raft_entry_key(one.shard, index))));
     let local = LocalState {

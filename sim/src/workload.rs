@@ -30,16 +30,16 @@ use crate::swarm::Swarm;
 use crate::world::{Event, Phase, Sabotage, World};
 
 /// Timeout of one attempt.
-const ATTEMPT_US: Micros = 2_000_000;
+const ATTEMPT_TIMEOUT_US: Micros = 2_000_000;
 /// How long a client retries, unless its session forces it to continue.
-const PATIENCE_US: Micros = 15_000_000;
+const RETRY_TIMEOUT_US: Micros = 15_000_000;
 /// Deadline of a request on a node, in milliseconds.
 const DEADLINE_MS: u64 = 5_000;
 /// The first epoch of every vault.
 pub(crate) const EPOCH: OwnerEpoch = FIRST_OWNER_EPOCH;
 
 /// A log size that is never reached.
-const SIZE_OF_NOBODY: u64 = 1 << 40;
+const UNREACHABLE_LOG_SIZE: u64 = 1 << 40;
 
 /// True if the checkpoint of this request must be rejected because its size is too large.
 pub(crate) fn asks_beyond(id: usize) -> bool {
@@ -233,7 +233,7 @@ impl World {
             true => DeletionStep::Purge,
             false => DeletionStep::Delete,
         };
-        self.checker.asked_to_end(vault, ending, self.now);
+        self.checker.record_deletion_request(vault, ending, self.now);
         ending
     }
 
@@ -308,13 +308,13 @@ impl World {
     /// Sends the request to its current node.
     fn attempt(&mut self, id: usize) {
         let vault = self.clients.requests[id].vault;
-        let (shard, owner_epoch) = self.hand_overs.believed_owner(vault);
+        let (shard, owner_epoch) = self.hand_overs.cached_owner(vault);
         let asked = &mut self.clients.requests[id];
         asked.attempt += 1;
         (asked.shard, asked.owner_epoch) = (shard, owner_epoch);
         let (attempt, place) = (asked.attempt, asked.node);
         self.after(
-            ATTEMPT_US,
+            ATTEMPT_TIMEOUT_US,
             Event::Client(DueAttempt { request: id, attempt, is_timeout: true }),
         );
         if self.nodes[place].process.is_none() {
@@ -376,7 +376,7 @@ impl World {
         let row = query::stored_row(disk, vault);
         let is_purged = row.as_ref().is_ok_and(|row| row.status == VaultStatus::Purged);
         let tip = row.map_or(0, |row| row.log_size);
-        let size = if asks_beyond(id) { SIZE_OF_NOBODY } else { 1 + id as u64 % tip.max(1) };
+        let size = if asks_beyond(id) { UNREACHABLE_LOG_SIZE } else { 1 + id as u64 % tip.max(1) };
         // A purged vault has no log to sign; any checkpoint of it must be rejected.
         let root = match asks_beyond(id) || is_purged {
             true => Digest::ZERO,
@@ -406,7 +406,7 @@ impl World {
     /// Retries on another node, or gives up.
     fn again(&mut self, id: usize, hint: Option<usize>) {
         let nodes = self.nodes.len();
-        let is_over = self.now >= self.clients.requests[id].begun + PATIENCE_US;
+        let is_over = self.now >= self.clients.requests[id].begun + RETRY_TIMEOUT_US;
         let asked = &self.clients.requests[id];
         let contract = self.clients.clients[asked.client].contract;
         // A client with sequence numbers cannot reuse one, so it has to learn the outcome.

@@ -187,7 +187,7 @@ pub(crate) struct World {
     pub(crate) phase: Phase,
     source: Source,
     actions: Vec<Action>,
-    pub(crate) mend_epoch: u64,
+    pub(crate) heal_epoch: u64,
     pub(crate) nodes_made: u64,
     pub(crate) replica_ids_made: u64,
     pub(crate) snapshots_made: u64,
@@ -240,7 +240,7 @@ impl World {
             phase: Phase::Setup,
             source,
             actions: Vec::new(),
-            mend_epoch: 0,
+            heal_epoch: 0,
             nodes_made: 0,
             replica_ids_made: 1_000,
             snapshots_made: 0,
@@ -337,7 +337,7 @@ impl World {
             Event::Unreachable { place, node } => self.give(place, Input::Unreachable(node)),
             Event::Client(due) => self.client_due(due),
             Event::Repair { epoch, mend } => {
-                if epoch == self.mend_epoch {
+                if epoch == self.heal_epoch {
                     self.mend(mend);
                 }
             }

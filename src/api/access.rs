@@ -24,7 +24,7 @@ use crate::listener::connections::Caller;
 use crate::routing::Call;
 
 /// How long to wait for a change that another node has acknowledged to reach the local metadata.
-const NEWS_TIME_MAX: Duration = Duration::from_secs(1);
+const GRANT_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 methods! {
     AccessService {
@@ -67,7 +67,8 @@ impl Api {
     ) -> Result<Response<v1::SetGrantResponse>, Failure> {
         let identity = sender(&request);
         let (call, mut message) = Call::begin(&self.slot, request)?;
-        let grant = message.grant.as_mut().ok_or_else(|| Failure::field("grant", "grant is missing"))?;
+        let grant =
+            message.grant.as_mut().ok_or_else(|| Failure::field("grant", "grant is missing"))?;
         // For a forwarded request, the forwarding node has already set this.
         if call.forwarder.is_none() {
             identity.name().clone_into(&mut grant.granted_by);
@@ -106,8 +107,9 @@ impl Api {
         }
         if is_closed && call.forwarder.is_none() && !stays_admin(&call.context, &identity).await {
             let who = identity.name();
-            let problem =
-                format!("enabling authorization would lock out {who}; grant it the role admin first");
+            let problem = format!(
+                "enabling authorization would lock out {who}; grant it the role admin first"
+            );
             return Err(Failure::AccessRefused(problem));
         }
         let command = SystemCommand::SetAccessMode(SetAccessMode { is_closed });
@@ -132,7 +134,7 @@ async fn stays_admin(context: &NodeContext, identity: &Identity) -> bool {
         let (permission, scope) = (Permission::Administer, AccessScope::Cluster);
         access.is_ok_and(|all| all.grants_permit(identity, permission, scope, now_s))
     };
-    context.directory.wait_until(NEWS_TIME_MAX, is_admin).await
+    context.directory.wait_until(GRANT_PROPAGATION_TIMEOUT, is_admin).await
 }
 
 fn grant_of(wire: &v1::Grant) -> Result<GrantEntity, Failure> {

@@ -68,8 +68,8 @@ methods! {
         verified_list(v1::VerifiedListRequest) -> v1::VerifiedListResponse;
         watch_changes(v1::WatchChangesRequest) -> watch_changes::ChangeStream;
         get_trust_bundle(v1::GetTrustBundleRequest) -> v1::GetTrustBundleResponse;
-        write_stream(Streaming<v1::WriteStreamRequest>) -> write_stream::WriteAnswers;
-        import_bulk(Streaming<v1::ImportBulkRequest>) -> import::ImportAnswers;
+        write_stream(Streaming<v1::WriteStreamRequest>) -> write_stream::WriteResponses;
+        import_bulk(Streaming<v1::ImportBulkRequest>) -> import::ImportResponses;
         export_bulk(v1::ExportBulkRequest) -> export::ExportChunks;
         raise_feature_level(v1::RaiseFeatureLevelRequest) -> v1::RaiseFeatureLevelResponse;
         restore_vault(v1::RestoreVaultRequest) -> v1::RestoreVaultResponse;
@@ -77,7 +77,7 @@ methods! {
     }
 
     type WatchChangesStream = watch_changes::ChangeStream;
-    type WriteStreamStream = write_stream::WriteAnswers;
-    type ImportBulkStream = import::ImportAnswers;
+    type WriteStreamStream = write_stream::WriteResponses;
+    type ImportBulkStream = import::ImportResponses;
     type ExportBulkStream = export::ExportChunks;
 }

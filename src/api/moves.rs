@@ -11,10 +11,10 @@ use ledger_proto::convert::ids;
 use ledger_proto::v1::vault_move_service_server::VaultMoveService;
 use ledger_proto::{method, v1};
 use ledger_router::VaultLookup;
-use ledger_router::planner::PlanRefusal;
+use ledger_router::planner::PlanBlocker;
 use ledger_shard::system::hand_over::HAND_OVER_VAULTS_MAX;
 use ledger_shard::system::{BeginHandOver, CloseShard, CreateSibling};
-use ledger_shard::{SystemCommand, SystemRefusal, SystemResult};
+use ledger_shard::{SystemCommand, SystemRejection, SystemResult};
 use ledger_types::{OwnerEpoch, ShardId, VaultRef};
 use tonic::{Request, Response, Status};
 
@@ -28,7 +28,7 @@ use crate::routing::Call;
 /// Default limit on the expected pause of a vault move.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long a request waits for its vault move to finish.
-const MOVE_TIME_MAX: Duration = Duration::from_secs(30);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(30);
 const PAGE_VAULTS: usize = 1000;
 
 #[tonic::async_trait]
@@ -64,14 +64,17 @@ impl VaultMoveService for Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let command = CreateSibling { shard: named_shard(message.shard_id)? };
         let local = async |_| {
-            let (shard_id, obstacle) =
-                match change(&call, &SystemCommand::CreateSibling(command)).await? {
-                    Ok(SystemResult::SiblingReady { shard, .. }) => {
-                        (Some(wire_shard(shard)), String::new())
-                    }
-                    Ok(_) => return Err(Failure::Internal("unexpected result type for creating a shard")),
-                    Err(obstacle) => (None, obstacle),
-                };
+            let (shard_id, obstacle) = match change(&call, &SystemCommand::CreateSibling(command))
+                .await?
+            {
+                Ok(SystemResult::SiblingReady { shard, .. }) => {
+                    (Some(wire_shard(shard)), String::new())
+                }
+                Ok(_) => {
+                    return Err(Failure::Internal("unexpected result type for creating a shard"));
+                }
+                Err(obstacle) => (None, obstacle),
+            };
             Ok(v1::CreateSiblingShardResponse { shard_id, obstacle })
         };
         Ok(call.serve(method::CREATE_SIBLING_SHARD, VaultRef::SYSTEM, message, local).await?)
@@ -167,7 +170,7 @@ impl Wanted {
         }
         let (target, access) = (self.shard, &call.context.signing.access);
         let begin = BeginHandOver { source, target, vaults };
-        let time_max = call.deadline.check()?.min(MOVE_TIME_MAX);
+        let time_max = call.deadline.check()?.min(MOVE_TIMEOUT);
         let moved = match self.dry_run {
             true => hand_over::rehearse(access, &begin, self.pause_max)
                 .await
@@ -201,7 +204,7 @@ fn refused(
         MoveError::Directory(refusal) => Err(call.refused(ShardId::SYSTEM, refusal)),
         MoveError::Read(error) => Err(Failure::Store(error.to_string())),
         MoveError::Refused(refusal) => {
-            Ok(answer(owner, owner_epoch, Duration::ZERO, words_of(refusal)?))
+            Ok(answer(owner, owner_epoch, Duration::ZERO, describe_rejection(refusal)?))
         }
         error => Ok(answer(owner, owner_epoch, Duration::ZERO, error.to_string())),
     }
@@ -230,7 +233,8 @@ fn vaults_of(
     loop {
         call.deadline.check()?;
         let page = directory.vaults(after, None, PAGE_VAULTS);
-        let page = page.ok_or_else(|| Failure::not_ready("the local copy of the metadata is incomplete"))?;
+        let page =
+            page.ok_or_else(|| Failure::not_ready("the local copy of the metadata is incomplete"))?;
         let Some(last) = page.last() else {
             return Ok(v1::ListShardVaultsResponse { vaults, is_last: true });
         };
@@ -249,9 +253,9 @@ fn vaults_of(
 
 /// Formats a rejection as text. An unknown shard is returned as an error instead, so that clients can tell that a retry
 /// is useless.
-fn words_of(refusal: SystemRefusal) -> Result<String, Failure> {
+fn describe_rejection(refusal: SystemRejection) -> Result<String, Failure> {
     match refusal {
-        SystemRefusal::UnknownShard { shard } => Err(PlanRefusal::UnknownShard { shard }.into()),
+        SystemRejection::UnknownShard { shard } => Err(PlanBlocker::UnknownShard { shard }.into()),
         refusal => Ok(refusal.to_string()),
     }
 }
@@ -262,7 +266,7 @@ async fn change(
     command: &SystemCommand,
 ) -> Result<Result<SystemResult, String>, Failure> {
     match propose_system(&call.context.signing.access.shards, command).await {
-        Ok(SystemResult::Refused(refusal)) => Ok(Err(words_of(refusal)?)),
+        Ok(SystemResult::Refused(refusal)) => Ok(Err(describe_rejection(refusal)?)),
         Ok(result) => Ok(Ok(result)),
         Err(refusal) => Err(call.refused(ShardId::SYSTEM, refusal)),
     }

@@ -13,7 +13,7 @@ use tracing::{Level, warn};
 use crate::api::service::{Api, methods};
 use crate::error::Failure;
 use crate::lifecycle::log_memory::{LineFilter, PROCESS_LOG};
-use crate::routing::{AnswerLimit, Deadline};
+use crate::routing::{Deadline, ResponseLimit};
 use crate::shards::leadership::drain_leadership;
 
 /// Maximum length of the log search text.
@@ -35,7 +35,7 @@ impl Api {
         request: Request<v1::GetLogLinesRequest>,
     ) -> Result<Response<v1::GetLogLinesResponse>, Failure> {
         Deadline::of(request.metadata())?;
-        let bytes_max = AnswerLimit::of(request.metadata())?.page_bytes();
+        let bytes_max = ResponseLimit::of(request.metadata())?.page_bytes();
         let message = request.into_inner();
         let found = message.contains.len();
         if found > CONTAINS_BYTES_MAX {
@@ -44,7 +44,8 @@ impl Api {
             return Err(Failure::field("contains", problem));
         }
         let level = v1::LogLevel::try_from(message.level_min);
-        let level = level.map_err(|_| Failure::field("level_min", "level_min is not a valid log level"))?;
+        let level =
+            level.map_err(|_| Failure::field("level_min", "level_min is not a valid log level"))?;
         let filter = LineFilter {
             after: message.after_number,
             from_unix_ns: from_unix_ns(message.max_age_seconds),

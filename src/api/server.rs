@@ -53,10 +53,10 @@ use crate::cluster::command_service::CommandService;
 use crate::cluster::directory::ACCESS_UNKNOWN;
 use crate::context::{NodeContext, NodeSlot};
 use crate::error::{Failure, of_transport};
-use crate::listener::bodies::{AnswerBody, Arrival, RequestBody};
-use crate::listener::connections::{Acceptor, Caller, RequestPlace, Side};
+use crate::listener::bodies::{Arrival, MeteredResponseBody, RequestBody};
+use crate::listener::connections::{Acceptor, Caller, RequestPermit, Side};
 use crate::listener::places::ClientAddress;
-use crate::listener::unread::{ReadInTime, StreamParts};
+use crate::listener::unread::{ReadTimeoutBody, StreamLimits};
 use crate::metrics::RequestMetrics;
 use crate::routing::permit::Permit;
 use crate::routing::{GRPC_TIMEOUT, forwarder, is_past, member, parse_timeout};
@@ -87,8 +87,8 @@ const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + 4096;
 /// Largest command of another node: a command and its envelope.
 const COMMAND_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// Timeout for receiving the message of a request without a deadline, and the maximum for any message.
-const ARRIVAL_TIME: Duration = Duration::from_millis(DEADLINE_MS_DEFAULT);
-const ARRIVAL_TIME_MAX: Duration = Duration::from_millis(DEADLINE_MS_MAX);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(DEADLINE_MS_DEFAULT);
+const ARRIVAL_TIMEOUT_MAX: Duration = Duration::from_millis(DEADLINE_MS_MAX);
 /// Path prefixes of the internal services, and of reflection, whose only method is a bidirectional stream.
 const INTERNAL_PATHS: &str = "/ledger.internal.";
 const REFLECTION_PATHS: &str = "/grpc.reflection.";
@@ -98,9 +98,9 @@ const LOOKUP_PATH: &str = "/ledger.internal.v1.Peer/LookupNode";
 const METADATA_PATHS: &str = "/ledger.internal.v1.Peer/";
 /// Grace period for expired tokens on that service, in seconds. A node that has not contacted any peer yet has only its
 /// own clock, which may be wrong.
-const LATE_S_MAX: u64 = 24 * 3600;
+const TOKEN_GRACE_S: u64 = 24 * 3600;
 /// Methods that non-members may call. Their messages carry their own authentication.
-const UNPROVED_PATHS: [&str; 6] = [
+const SELF_AUTHENTICATING_PATHS: [&str; 6] = [
     "/ledger.internal.v1.Peer/Adopt",
     "/ledger.internal.v1.Peer/Exchange",
     "/ledger.internal.v1.Peer/Hello",
@@ -111,7 +111,7 @@ const UNPROVED_PATHS: [&str; 6] = [
 /// The only streaming method besides reflection that is defined outside the ledger packages.
 const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 /// How long open streams may delay the shutdown of the listener.
-const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
+const SERVER_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves all gRPC services, in any stage of the node, until `shutdown` completes. Then waits a few seconds at most for
 /// open requests to finish. Errors if the listener fails.
@@ -142,7 +142,7 @@ pub async fn serve(
         ended = &mut serving => return ended,
         () = shutdown => drop(stop),
     }
-    tokio::time::timeout(DRAIN_TIME_MAX, serving).await.unwrap_or(Ok(()))
+    tokio::time::timeout(SERVER_DRAIN_TIMEOUT, serving).await.unwrap_or(Ok(()))
 }
 
 /// Middleware in front of all services. Requests to the hot-path services are dispatched by path prefix, which avoids
@@ -361,7 +361,7 @@ impl ServiceRouter {
         caller: &Arc<Caller>,
     ) -> Result<Option<Permit>, Failure> {
         let is_node = self.is_from_node(path, headers);
-        let is_proof_in_message = UNPROVED_PATHS.contains(&path);
+        let is_proof_in_message = SELF_AUTHENTICATING_PATHS.contains(&path);
         if !is_node && !is_proof_in_message {
             caller.mark_as_client();
         }
@@ -403,7 +403,7 @@ impl ServiceRouter {
                 return is_forwarded;
             }
         }
-        let late_s = if path.starts_with(METADATA_PATHS) { LATE_S_MAX } else { 0 };
+        let late_s = if path.starts_with(METADATA_PATHS) { TOKEN_GRACE_S } else { 0 };
         let is_own = pass(headers, MEMBER).zip(self.api.slot.node.get());
         let member = is_own.and_then(|(pass, context)| member(context, &pass, late_s));
         // A removed node may only call the method that tells it about its removal.
@@ -435,7 +435,7 @@ impl ServiceRouter {
         path: &str,
         rpc: Option<&Rpc>,
         caller: &Caller,
-    ) -> Result<Option<StreamParts>, Failure> {
+    ) -> Result<Option<StreamLimits>, Failure> {
         let is_reflection = path.starts_with(REFLECTION_PATHS);
         let is_ours =
             rpc.is_some_and(|rpc| rpc.has_answer_stream) && !path.starts_with(INTERNAL_PATHS);
@@ -444,23 +444,24 @@ impl ServiceRouter {
         }
         // The other streams take their permits in their handlers.
         let client = ClientAddress::from(caller.address().ip());
-        let place = is_reflection.then(|| self.api.data_place(Some(client))).transpose()?;
+        let place =
+            is_reflection.then(|| self.api.acquire_data_permit(Some(client))).transpose()?;
         let ending = match path {
             // Some of its writes may not have a response yet.
             WRITE_STREAM => Failure::OutcomeUnknown,
             _ => Failure::UnreadStream,
         };
         let (time_max, ended) = (idle_time(), self.metrics.idle_streams.clone());
-        Ok(Some(StreamParts { place, ending, time_max, ended }))
+        Ok(Some(StreamLimits { place, ending, time_max, ended }))
     }
 }
 
 /// Returns the timeouts for receiving the messages of a request.
 fn arrival(path: &str, rpc: Option<&Rpc>, timeout: Option<Duration>) -> Arrival {
     if path.starts_with(REFLECTION_PATHS) {
-        Arrival::Each { message: ARRIVAL_TIME_MAX, silence: Some(idle_time()) }
+        Arrival::Each { message: ARRIVAL_TIMEOUT_MAX, silence: Some(idle_time()) }
     } else if rpc.is_some_and(|rpc| rpc.has_request_stream) {
-        Arrival::Each { message: ARRIVAL_TIME_MAX, silence: None }
+        Arrival::Each { message: ARRIVAL_TIMEOUT_MAX, silence: None }
     } else {
         Arrival::Whole(arrival_time(timeout))
     }
@@ -468,23 +469,23 @@ fn arrival(path: &str, rpc: Option<&Rpc>, timeout: Option<Duration>) -> Arrival 
 
 /// The timeout for receiving a request's message: the client's timeout, or the default without one.
 fn arrival_time(timeout: Option<Duration>) -> Duration {
-    timeout.map_or(ARRIVAL_TIME, |timeout| timeout.min(ARRIVAL_TIME_MAX))
+    timeout.map_or(ARRIVAL_TIMEOUT, |timeout| timeout.min(ARRIVAL_TIMEOUT_MAX))
 }
 
 /// The resources that an admitted request holds.
 struct Admitted {
-    place: RequestPlace,
+    place: RequestPermit,
     /// Set for a streaming response.
-    stream: Option<StreamParts>,
+    stream: Option<StreamLimits>,
 }
 
 impl Admitted {
     /// Wraps a response so that its memory is accounted for until it is sent.
     fn answer(mut self, answer: Body) -> Body {
         self.place.set_message_bytes(0);
-        let answer = AnswerBody::new(answer, self.place);
+        let answer = MeteredResponseBody::new(answer, self.place);
         match self.stream {
-            Some(parts) => Body::new(ReadInTime::new(answer, parts)),
+            Some(parts) => Body::new(ReadTimeoutBody::new(answer, parts)),
             None => Body::new(answer),
         }
     }

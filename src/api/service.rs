@@ -15,7 +15,7 @@ use crate::config::RawConfig;
 use crate::context::{NodeContext, NodeSlot};
 use crate::error::Failure;
 use crate::limits::latest::Latest;
-use crate::listener::places::{ClientAddress, NoPlace, Places, StreamPlace};
+use crate::listener::places::{ClientAddress, NoEligibleNode, Places, StreamPermit};
 use crate::membership::PeerState;
 use crate::metrics::RequestMetrics;
 use crate::routing::Call;
@@ -121,32 +121,41 @@ impl Api {
         &self,
         call: &Call,
         client: ClientAddress,
-    ) -> Result<StreamPlace, Failure> {
+    ) -> Result<StreamPermit, Failure> {
         // The forwarding node has counted it for its client.
-        self.data_place(call.forwarder.is_none().then_some(client))
+        self.acquire_data_permit(call.forwarder.is_none().then_some(client))
     }
 
     /// Takes a data stream permit for this client; `client` is `None` if another node has counted the stream.
-    pub(super) fn data_place(&self, client: Option<ClientAddress>) -> Result<StreamPlace, Failure> {
+    pub(super) fn acquire_data_permit(
+        &self,
+        client: Option<ClientAddress>,
+    ) -> Result<StreamPermit, Failure> {
         let node_max = DATA_STREAMS_PER_NODE_MAX;
         let client_max = self.client_max(node_max);
         let client = client.filter(|_| client_max < node_max);
         self.data_streams.take(client, client_max).map_err(|full| match full {
-            NoPlace::Node => Failure::too_many_streams("data_streams_per_node_max", node_max),
-            NoPlace::Client => Failure::too_many_streams("data_streams_per_client_max", client_max),
+            NoEligibleNode::Node => {
+                Failure::too_many_streams("data_streams_per_node_max", node_max)
+            }
+            NoEligibleNode::Client => {
+                Failure::too_many_streams("data_streams_per_client_max", client_max)
+            }
         })
     }
 
     /// Takes a permit for a watch on this node.
-    pub(super) fn place_to_watch(
+    pub(super) fn acquire_watch_permit(
         &self,
         client: Option<ClientAddress>,
-    ) -> Result<StreamPlace, Failure> {
+    ) -> Result<StreamPermit, Failure> {
         let (node_max, client_max) = (WATCHES_PER_NODE_MAX, self.client_max(WATCHES_PER_NODE_MAX));
         let client = client.filter(|_| client_max < node_max);
         self.watches.take(client, client_max).map_err(|full| match full {
-            NoPlace::Node => Failure::too_many_watches("watches_per_node_max", node_max),
-            NoPlace::Client => Failure::too_many_watches("watches_per_client_max", client_max),
+            NoEligibleNode::Node => Failure::too_many_watches("watches_per_node_max", node_max),
+            NoEligibleNode::Client => {
+                Failure::too_many_watches("watches_per_client_max", client_max)
+            }
         })
     }
 

@@ -130,7 +130,9 @@ fn has_room_for_reserve(store: &Store, space: DiskSpace) -> bool {
 fn say(room: DiskRoom, space: DiskSpace) {
     let DiskSpace { total_bytes, free_bytes } = space;
     match room {
-        DiskRoom::Ample => info!(free_bytes, total_bytes, "disk has enough free space; accepting new data"),
+        DiskRoom::Ample => {
+            info!(free_bytes, total_bytes, "disk has enough free space; accepting new data")
+        }
         DiskRoom::Low => warn!(free_bytes, total_bytes, "disk space is low; rejecting new data"),
         DiskRoom::Full => {
             warn!(free_bytes, total_bytes, "disk is full; rejecting Raft log entries")

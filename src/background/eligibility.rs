@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::disk_guard::DiskGauge;
-use crate::cluster::directory::DirectoryCache;
+use crate::cluster::directory::MetadataCache;
 use crate::lifecycle::scan_schedule::ScanSchedule;
 use crate::membership::PeerDisks;
 use crate::shards::leadership::transfer_leadership;
@@ -71,7 +71,7 @@ pub struct Eligibility {
     /// Provides the vaults in quarantine.
     pub signing: Arc<SigningServices>,
     /// Provides the nodes that were removed from the cluster.
-    pub directory: Arc<DirectoryCache>,
+    pub directory: Arc<MetadataCache>,
     /// When the step-down that an operator requested expires.
     pub stepped_down_until: Mutex<Option<Instant>>,
 }
@@ -142,7 +142,11 @@ impl Eligibility {
             return;
         }
         let ahead_seconds = self.clocks.skews();
-        warn!(?obstacles, ?ahead_seconds, "node is ineligible for leadership; leaving it to other voters");
+        warn!(
+            ?obstacles,
+            ?ahead_seconds,
+            "node is ineligible for leadership; leaving it to other voters"
+        );
     }
 
     /// The size of the group whose majority defines the cluster time: the voter count of the largest local shard.

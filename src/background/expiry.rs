@@ -36,7 +36,7 @@ const VAULTS_PER_POLL: usize = 32;
 /// How often the locally led shards are checked for vaults that were not scanned yet.
 const LIST_EVERY: Duration = Duration::from_secs(5);
 /// After a scan, a vault is not scanned again for this many times the scan's duration.
-const REST_FACTOR: u32 = 20;
+const COOLDOWN_FACTOR: u32 = 20;
 /// Key for a transaction that changes nothing: it names expiry time 0, and an entity that never expires is never due.
 const NO_KEY: &str = "_time";
 /// Limits of one step of a requested removal.
@@ -51,19 +51,19 @@ struct KnownExpiry {
     /// Unix second at which the next entity expires; `u64::MAX` for none.
     soonest: u64,
     /// The vault is not scanned again before this time.
-    rests_until: Instant,
+    cooldown_until: Instant,
 }
 
 /// Tracks the next expiry time of each vault. Updated by the apply stage, so every method must be cheap.
 #[derive(Debug, Default)]
-pub struct ExpiryBook {
+pub struct ExpiryTracker {
     known: Mutex<BTreeMap<VaultRef, KnownExpiry>>,
     /// Shards whose vaults are all tracked, with the applied index at which that was true. They need not be listed
     /// again.
     listed: Mutex<BTreeMap<ShardId, u64>>,
 }
 
-impl ExpiryBook {
+impl ExpiryTracker {
     /// Records new blocks. Vaults that were not scanned yet are skipped: their scan will include these blocks.
     pub fn blocks(&self, blocks: &[NewBlock]) {
         if blocks.iter().all(|block| block.soonest_expiry.is_none()) {
@@ -107,8 +107,9 @@ impl ExpiryBook {
     fn due(&self, time_s: u64) -> Vec<VaultRef> {
         let now = Instant::now();
         let known = self.known.lock();
-        let due =
-            known.iter().filter(|(_, vault)| vault.soonest <= time_s && vault.rests_until <= now);
+        let due = known
+            .iter()
+            .filter(|(_, vault)| vault.soonest <= time_s && vault.cooldown_until <= now);
         due.map(|(vault, _)| *vault).collect()
     }
 
@@ -122,7 +123,7 @@ impl ExpiryBook {
         if is_full {
             self.forget();
         }
-        let unknown = KnownExpiry { soonest: u64::MAX, rests_until: Instant::now() };
+        let unknown = KnownExpiry { soonest: u64::MAX, cooldown_until: Instant::now() };
         self.known.lock().insert(vault, unknown);
     }
 
@@ -130,7 +131,7 @@ impl ExpiryBook {
     fn end(&self, vault: VaultRef, soonest: Option<u64>, took: Duration) {
         if let Some(known) = self.known.lock().get_mut(&vault) {
             known.soonest = known.soonest.min(soonest.unwrap_or(u64::MAX));
-            known.rests_until = Instant::now() + took * REST_FACTOR;
+            known.cooldown_until = Instant::now() + took * COOLDOWN_FACTOR;
         }
     }
 
@@ -203,7 +204,7 @@ pub struct Expiry {
     shards: ShardHandle,
     reader: StateReader,
     clocks: Arc<PeerClocks>,
-    book: Arc<ExpiryBook>,
+    book: Arc<ExpiryTracker>,
     /// How long expired entities are kept; zero disables background removal.
     interval: Duration,
     pace: Pace,
@@ -216,7 +217,7 @@ impl Expiry {
     pub fn new(
         access: &ClusterAccess,
         clocks: Arc<PeerClocks>,
-        book: Arc<ExpiryBook>,
+        book: Arc<ExpiryTracker>,
         interval: Duration,
         per_second: u64,
     ) -> Expiry {
@@ -297,7 +298,8 @@ impl Expiry {
         book.begin(vault);
         let (reader, began) = (self.reader.clone(), Instant::now());
         let scan = move || query::expiry(&reader.view(), vault, time_s, FOUND_MAX);
-        let found = tokio::task::spawn_blocking(scan).await.expect("the expiry scan does not panic");
+        let found =
+            tokio::task::spawn_blocking(scan).await.expect("the expiry scan does not panic");
         let took = began.elapsed();
         let found = match found {
             Ok(found) => found,
@@ -340,7 +342,8 @@ impl Expiry {
             let scan = move || {
                 query::expiry_step(&reader.view(), vault, after.as_deref(), time_s, STEP_LIMITS)
             };
-            let step = tokio::task::spawn_blocking(scan).await.expect("the expiry scan does not panic");
+            let step =
+                tokio::task::spawn_blocking(scan).await.expect("the expiry scan does not panic");
             let step = step.map_err(StopReason::Query)?;
             if !step.expired.is_empty() {
                 let removing = async {
@@ -361,7 +364,7 @@ impl Expiry {
 
     /// Resets a vault's block time that ran ahead of the cluster clock, by committing a no-op transaction: its block
     /// takes the time of its log entry. Returns true on success. A vault that receives writes does not need this.
-    pub async fn bring_time_back(&self, vault: VaultRef, row: &VaultRow) -> bool {
+    pub async fn reset_block_time(&self, vault: VaultRef, row: &VaultRow) -> bool {
         let nothing = [(NO_KEY.to_owned(), 0)];
         let is_back = self.remove(vault, row, &nothing).await.is_ok();
         if is_back {
@@ -416,7 +419,7 @@ mod tests {
 
     #[test]
     fn vault_is_due_after_next_expiry_and_cooldown() {
-        let (book, vault) = (ExpiryBook::default(), VaultRef::new(1, 2));
+        let (book, vault) = (ExpiryTracker::default(), VaultRef::new(1, 2));
         book.blocks(&[block(vault, Some(5))]);
         assert!(book.due(9).is_empty(), "it is not looked through yet");
         book.begin(vault);
@@ -434,10 +437,10 @@ mod tests {
 
     #[test]
     fn idle_shard_is_listed_only_while_it_may_have_unscanned_vaults() {
-        let (book, vault) = (ExpiryBook::default(), VaultRef::new(1, 2));
+        let (book, vault) = (ExpiryTracker::default(), VaultRef::new(1, 2));
         let is_listed = |applied| book.unscanned(ShardId(1), applied, || Err(())).is_err();
         let unscanned = || book.unscanned(ShardId(1), 7, || Ok::<_, ()>(vec![vault])).unwrap();
-        for forget in [ExpiryBook::drop_vault, |book: &ExpiryBook, _| book.forget()] {
+        for forget in [ExpiryTracker::drop_vault, |book: &ExpiryTracker, _| book.forget()] {
             assert_eq!(unscanned(), [vault]);
             book.begin(vault);
             assert_eq!(unscanned(), []);

@@ -35,16 +35,16 @@ const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_sec
 /// Scans per retention period, so that a purge is late by only a small part of it.
 const SCANS_PER_RETENTION: u32 = 24;
 /// The interval after a scan is at least this many times its duration.
-const REST_FACTOR: u32 = 20;
+const COOLDOWN_FACTOR: u32 = 20;
 
 /// Counts of deleted vaults, for metrics.
 #[derive(Debug, Default)]
-pub struct PurgeBook {
+pub struct PurgeStats {
     purged: AtomicU64,
     awaiting: AtomicU64,
 }
 
-impl PurgeBook {
+impl PurgeStats {
     /// Number of vaults whose purge this node proposed as leader.
     pub fn purged(&self) -> u64 {
         self.purged.load(Ordering::Relaxed)
@@ -124,7 +124,7 @@ fn is_due(row: &VaultRow, retention: Option<Duration>, now_ns: u64) -> bool {
 fn pause(retention: Option<Duration>, took: Duration) -> Duration {
     let (shortest, longest) = PAUSES;
     let of_retention = retention.map_or(longest, |retention| retention / SCANS_PER_RETENTION);
-    of_retention.clamp(shortest, longest).max(took * REST_FACTOR)
+    of_retention.clamp(shortest, longest).max(took * COOLDOWN_FACTOR)
 }
 
 /// Purges deleted vaults, and resets block times that ran ahead.
@@ -142,7 +142,7 @@ pub struct Purger {
     /// How long the data of a deleted vault is kept; `None` keeps it forever.
     pub retention: Option<Duration>,
     /// Counts for metrics.
-    pub book: Arc<PurgeBook>,
+    pub book: Arc<PurgeStats>,
 }
 
 impl Purger {
@@ -188,7 +188,7 @@ impl Purger {
             for (vault, row) in found.ahead {
                 let is_ahead = |now_ns| BlockHeader::is_ahead(row.block_time_ns, now_ns);
                 is_done &= self.may_end(row.owner, is_ahead)
-                    && self.expiry.bring_time_back(vault, &row).await;
+                    && self.expiry.reset_block_time(vault, &row).await;
             }
             self.book.purged.fetch_add(purged, Ordering::Relaxed);
             self.book.awaiting.store(found.awaiting - purged, Ordering::Relaxed);

@@ -12,13 +12,13 @@ use ledger_types::{NodeId, StoreId, VaultRef};
 use tokio::sync::watch;
 
 use super::confirmed_entities::ConfirmedEntities;
-use super::directory::DirectoryCache;
+use super::directory::MetadataCache;
 use crate::membership::NodeIdentity;
 use crate::transport::channels::{ChannelPool, NodeChannel};
 use crate::transport::forwarding_proof::ForwardingProofs;
 
 /// Timeout for the metadata cache to catch up.
-const DIRECTORY_TIME_MAX: Duration = Duration::from_secs(1);
+const METADATA_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's local shards, its metadata cache, and its connections to peers.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub struct ClusterAccess {
     /// Reads rows and creates proofs.
     pub reader: StateReader,
     /// The local cache of the cluster metadata.
-    pub directory: Arc<DirectoryCache>,
+    pub directory: Arc<MetadataCache>,
     /// Metadata values that a quorum of `_system` has confirmed.
     pub confirmed: Arc<ConfirmedEntities>,
     /// The last known leader of each shard.
@@ -62,13 +62,13 @@ impl ClusterAccess {
     /// second.
     pub async fn catch_up(&self) -> bool {
         let Ok(tip) = self.reader.tip(VaultRef::SYSTEM) else { return false };
-        self.directory.wait_revision(tip.height, DIRECTORY_TIME_MAX).await
+        self.directory.wait_revision(tip.height, METADATA_WAIT_TIMEOUT).await
     }
 
     /// Waits up to one second for the metadata cache to change. Until the cache reflects what the node just reported,
     /// the node would report it again.
     pub async fn wait_for_change(&self) {
         let next = self.directory.revision().saturating_add(1);
-        self.directory.wait_revision(next, DIRECTORY_TIME_MAX).await;
+        self.directory.wait_revision(next, METADATA_WAIT_TIMEOUT).await;
     }
 }

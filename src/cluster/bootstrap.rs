@@ -25,7 +25,7 @@ use tonic::transport::Channel;
 
 use crate::membership::proof::{Purpose, Statement};
 use crate::membership::{Founder, GenesisPromise, NodeMembership, PeerState, StateError};
-use decide::{FoundingView, Step, WaitReason, next_step};
+use decide::{BootstrapView, Step, WaitReason, next_step};
 use probe::{Peers, PollResult};
 
 pub use registering::keep_registered;
@@ -198,7 +198,7 @@ async fn take_step(
     Ok(false)
 }
 
-fn held_promise(view: &FoundingView) -> &GenesisPromise {
+fn held_promise(view: &BootstrapView) -> &GenesisPromise {
     view.promise.as_ref().expect("only a view with a promise leads to this step")
 }
 
@@ -242,12 +242,18 @@ async fn drive(
     let answers = asked.join_all().await;
     let missing: Vec<String> = answers.into_iter().filter_map(Result::err).collect();
     if !missing.is_empty() {
-        reported.say("waiting for the other initial members to promise the genesis".to_owned(), &missing);
+        reported.say(
+            "waiting for the other initial members to promise the genesis".to_owned(),
+            &missing,
+        );
         return Ok(false);
     }
     // Adopt locally first, to keep the invariant that no peer adopts while the proposer has only promised.
     if let Err(refused) = state.adopt(promise)? {
-        tracing::warn!(detail = refused.detail, "failed to adopt genesis: the promise was withdrawn");
+        tracing::warn!(
+            detail = refused.detail,
+            "failed to adopt genesis: the promise was withdrawn"
+        );
         return Ok(true);
     }
     tracing::info!(cluster = %promise.cluster(), "bootstrapped cluster; all initial members promised the genesis");
@@ -301,7 +307,9 @@ async fn ask_promise(
         {
             Ok(())
         }
-        Some(promise_response::Answer::Promised(_)) => fail("the response came from a different store".to_owned()),
+        Some(promise_response::Answer::Promised(_)) => {
+            fail("the response came from a different store".to_owned())
+        }
         Some(promise_response::Answer::Refusal(refusal)) => fail(refusal.detail),
         None => fail("empty response".to_owned()),
     }
@@ -330,7 +338,7 @@ async fn join(
     reported: &mut WaitLog,
 ) -> Result<bool, BootstrapError> {
     match registering::ask_members(state, polled.members(cluster), cluster, reported).await {
-        Ok(Some(joined)) => take_place(state, cluster, joined),
+        Ok(Some(joined)) => persist_joined_membership(state, cluster, joined),
         Ok(None) => Ok(false),
         Err(refusal) => {
             let (reason, detail) = (refusal.reason().as_str_name(), refusal.detail);
@@ -340,7 +348,7 @@ async fn join(
 }
 
 /// Validates a join response, and persists the assigned membership.
-fn take_place(
+fn persist_joined_membership(
     state: &PeerState,
     cluster: ClusterId,
     joined: Joined,
@@ -378,10 +386,14 @@ impl WaitLog {
             WaitReason::Proposer { name } => {
                 format!("waiting for node {name} to bootstrap the cluster")
             }
-            WaitReason::Cluster => "waiting for the initial members to bootstrap the cluster before joining".to_owned(),
+            WaitReason::Cluster => {
+                "waiting for the initial members to bootstrap the cluster before joining".to_owned()
+            }
             WaitReason::SameName { name } => format!("two nodes are named {name}; rename one"),
             WaitReason::OtherExpect { name, expect } => {
-                format!("node {name} has BOOTSTRAP_EXPECT={expect}, which differs from this node's value")
+                format!(
+                    "node {name} has BOOTSTRAP_EXPECT={expect}, which differs from this node's value"
+                )
             }
         };
         self.say(text, unanswered);

@@ -30,9 +30,9 @@ use crate::membership::{GenesisPromise, PeerState};
 use crate::transport::channels::NodeChannel;
 
 const PROOF_TIME_MAX: Duration = Duration::from_secs(5);
-const BUNDLES_TIME_MAX: Duration = Duration::from_secs(5);
+const BUNDLES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between requests to the voters to confirm that this node was removed.
-const QUESTION_PAUSE: Duration = Duration::from_secs(1);
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before peers are asked for newer bundles again.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
@@ -143,7 +143,7 @@ pub async fn follow_voters(access: ClusterAccess, peers: Arc<PeerState>, genesis
             // node stops if a quorum rejects it.
             let members = access.directory.members().into_iter().map(|one| one.address.clone());
             introduce(&peers, members.collect()).await;
-            tokio::time::sleep(QUESTION_PAUSE).await;
+            tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
             continue;
         }
         let newest = directory.trust_bundle().map_or(0, |bundle| bundle.sequence);
@@ -182,7 +182,9 @@ async fn newest_bundle(
         match follow_at(access, &member.address, genesis, known.clone()).await {
             // A member without a newer bundle may be stale or dishonest, so try the next one.
             Ok(newer) => known = newer.or(known),
-            Err(error) => debug!(node = member.id.0, %error, "failed to fetch newer trust bundles from peer"),
+            Err(error) => {
+                debug!(node = member.id.0, %error, "failed to fetch newer trust bundles from peer")
+            }
         }
     }
     known
@@ -200,7 +202,7 @@ pub(super) async fn follow_at(
     let from_sequence = known.as_ref().map_or(0, |known| known.sequence);
     let mut request =
         Request::new(v1::GetTrustBundleRequest { from_sequence, ..Default::default() });
-    request.set_timeout(BUNDLES_TIME_MAX);
+    request.set_timeout(BUNDLES_TIMEOUT);
     let answer = LedgerClient::new(channel).get_trust_bundle(request).await?.into_inner();
     let mut newest = known;
     for bytes in &answer.bundles {

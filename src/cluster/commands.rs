@@ -103,7 +103,7 @@ pub(super) async fn propose_here(
     command: Vec<u8>,
 ) -> ProposeOutcome {
     if let Ok(command) = Command::decode(&command) {
-        if is_end_of_damaged(access, shard, &command) {
+        if seals_corrupt_vault(access, shard, &command) {
             return ProposeOutcome::Refused;
         }
         if would_stop(access, shard, &command) {
@@ -115,7 +115,7 @@ pub(super) async fn propose_here(
 
 /// True if the command seals a vault that is corrupt locally, unless another node leads the shard. Applying it would
 /// stop this replica, which may be the last one or share the corruption with all others.
-fn is_end_of_damaged(access: &ClusterAccess, shard: ShardId, command: &Command<'_>) -> bool {
+fn seals_corrupt_vault(access: &ClusterAccess, shard: ShardId, command: &Command<'_>) -> bool {
     if command.kind != CommandKind::SealVault as u8 {
         return false;
     }

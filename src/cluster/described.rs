@@ -14,7 +14,7 @@ use ledger_proto::internal::{
     DescribeReplicasRequest, DescribeVaultsRequest, DescribedReplica, DescribedVault, VaultNumber,
 };
 use ledger_shard::system::hand_over::HAND_OVER_VAULTS_MAX;
-use ledger_shard::{FIRST_OWNER_EPOCH, QueryError, is_passing};
+use ledger_shard::{FIRST_OWNER_EPOCH, QueryError, is_transient_error};
 use ledger_types::{NodeId, OwnerEpoch, ReplicaId, ShardId, VaultRef};
 use tokio::task::JoinSet;
 use tonic::{Request, Status};
@@ -22,7 +22,7 @@ use tracing::debug;
 
 use super::ClusterAccess;
 use super::hand_over::catch_up;
-use super::majority::{VoterSets, do_enough_agree, do_most_agree};
+use super::majority::{VoterSets, majority_agrees, quorum_agrees};
 use super::quorum_recovery::{given_up_epoch, reopened_epoch};
 use crate::error::Failure;
 
@@ -35,11 +35,11 @@ pub(super) async fn is_change_done(access: &ClusterAccess, entity: &ShardEntity)
     let next = entity.replicas.iter().filter(|replica| replica.in_new_set);
     let mut voters: Vec<u64> = next.map(|replica| replica.replica_id.0).collect();
     voters.sort_unstable();
-    do_next_voters_confirm(access, entity, move |found| found.voters == voters).await
+    new_voters_confirm(access, entity, move |found| found.voters == voters).await
 }
 
 /// True if a quorum of the shard's new voters responds with a replica state that satisfies the predicate.
-pub(super) async fn do_next_voters_confirm(
+pub(super) async fn new_voters_confirm(
     access: &ClusterAccess,
     entity: &ShardEntity,
     is_so: impl Fn(&DescribedReplica) -> bool + Clone + Send + 'static,
@@ -58,7 +58,7 @@ pub(super) async fn do_next_voters_confirm(
                 .is_some_and(|found| found.iter().all(confirms))
         });
     }
-    do_most_agree(answers, next.len()).await
+    majority_agrees(answers, next.len()).await
 }
 
 /// True if the node itself confirms that it has none of these replicas any more.
@@ -124,7 +124,7 @@ fn describe(access: &ClusterAccess, shards: &[ShardId]) -> Vec<DescribedReplica>
         voters.sort_unstable();
         let end = access.reader.log_end(node, *shard);
         DescribedReplica {
-            replica_id: access.reader.replica_here(node, *shard).map_or(0, |one| one.0),
+            replica_id: access.reader.local_replica(node, *shard).map_or(0, |one| one.0),
             is_gone: access.reader.is_gone(*shard),
             voters,
             last_term: end.map_or(0, |end| end.term),
@@ -166,7 +166,7 @@ pub(super) async fn are_taken(access: &ClusterAccess, shard: ShardId, steps: &[V
             (node, found.len() == steps.len() && is_seen)
         });
     }
-    do_enough_agree(answers, |nodes| voters.has_majority(nodes)).await
+    quorum_agrees(answers, |nodes| voters.has_majority(nodes)).await
 }
 
 /// Requests a node's state of each vault; `None` if it does not respond.
@@ -202,7 +202,9 @@ pub(super) async fn answer_vaults(
     request: &DescribeVaultsRequest,
 ) -> Result<Vec<DescribedVault>, Status> {
     if !access.knows(&request.cluster_id, &request.store_id) {
-        return Err(Failure::field("store_id", "does not belong to a member of this cluster").into());
+        return Err(
+            Failure::field("store_id", "does not belong to a member of this cluster").into()
+        );
     }
     let count = request.vaults.len();
     if count > VAULTS_DESCRIBED_MAX {
@@ -212,7 +214,10 @@ pub(super) async fn answer_vaults(
     // Stale rows can only under-report progress, so responding without catching up is safe.
     let shard = ShardId(request.group);
     if let Err(problem) = catch_up(access, shard).await {
-        debug!(shard = request.group, problem, "failed to catch up; describing vaults from possibly stale local state");
+        debug!(
+            shard = request.group,
+            problem, "failed to catch up; describing vaults from possibly stale local state"
+        );
     }
     let describe = |asked: &VaultNumber| {
         let vault = VaultRef::new(asked.namespace, asked.vault);
@@ -222,7 +227,7 @@ pub(super) async fn answer_vaults(
                 is_deleted: row.status.is_deleted(),
             },
             // The vault's row exists but is corrupt. Every vault has at least this owner epoch.
-            Err(QueryError::Fault(fault)) if !is_passing(&fault.to_string()) => {
+            Err(QueryError::Fault(fault)) if !is_transient_error(&fault.to_string()) => {
                 DescribedVault { owner_epoch: FIRST_OWNER_EPOCH.0, is_deleted: false }
             }
             Err(_) => DescribedVault::default(),

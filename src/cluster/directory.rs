@@ -35,14 +35,14 @@ use tonic::transport::Channel;
 use tracing::{debug, warn};
 
 use cache::VAULTS_CACHED_MAX;
-pub use cache::{ACCESS_UNKNOWN, DirectoryCache};
+pub use cache::{ACCESS_UNKNOWN, MetadataCache};
 use left_behind::{is_attached, left_behind};
-pub use node_book::{NodeBook, resolve_unknown_peers};
+pub use node_book::{MetadataAddressBook, resolve_unknown_peers};
 use remote::follow_remote;
 
 use crate::error::Failure;
 use crate::membership::{
-    DirectoryService, DirectoryStream, JoinRefusal, JoiningNode, PeerRegistry, PeerState,
+    DirectoryStream, JoinRejection, JoiningNode, MetadataService, PeerRegistry, PeerState,
 };
 use crate::shards::block_feed::BlockFeed;
 use crate::shards::read_index;
@@ -56,11 +56,11 @@ const PAGE_ITEMS: usize = 1_000;
 /// Delay between retries.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Timeout for a vault lookup on a peer.
-const LOOKUP_TIME_MAX: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between polls of the local replica when no block is announced.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between checks whether a restarted node has caught up with `_system`.
-const SETTLING_PAUSE: Duration = Duration::from_millis(20);
+const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why the local metadata cannot be read.
 #[derive(Debug, Error)]
@@ -72,7 +72,7 @@ pub enum DirectoryError {
     Content(#[from] ContentError),
 }
 
-impl DirectoryCache {
+impl MetadataCache {
     /// Waits until the predicate holds, checking it now and after every change of the cache. Returns false on timeout.
     pub async fn wait_until(&self, time_max: Duration, is_so: impl Fn() -> bool) -> bool {
         let mut revisions = self.subscribe();
@@ -120,7 +120,7 @@ async fn ask_for_vault(
     let mut client = connect(address, pass).await?;
     let (namespace, vault) = (vault.namespace.0, vault.vault.0);
     let mut request = Request::new(LookupVaultRequest { namespace, vault });
-    request.set_timeout(LOOKUP_TIME_MAX);
+    request.set_timeout(LOOKUP_TIMEOUT);
     let answer = client.lookup_vault(request).await?.into_inner();
     let entity = answer.entry.filter(|entry| !entry.deleted);
     let entity = entity.map(|entry| VaultEntity::decode(&entry.value)).transpose()?;
@@ -149,7 +149,7 @@ impl LocalSource {
 /// Follows the cluster metadata for as long as the node runs: from peers, starting with `addresses`, until the local
 /// replica is readable and has caught up with the cache, and then from that replica.
 pub async fn follow(
-    cache: Arc<DirectoryCache>,
+    cache: Arc<MetadataCache>,
     local: LocalSource,
     addresses: Vec<String>,
     registry: Arc<PeerRegistry>,
@@ -171,7 +171,7 @@ pub async fn follow(
 }
 
 /// Waits until the local replica is readable and current, then loads the whole cache from it.
-async fn take_over(cache: &DirectoryCache, local: &LocalSource) {
+async fn take_over(cache: &MetadataCache, local: &LocalSource) {
     loop {
         tokio::time::sleep(RETRY_PAUSE).await;
         let tip = local.reader.tip(VaultRef::SYSTEM).map_or(0, |tip| tip.height);
@@ -202,7 +202,7 @@ async fn take_over(cache: &DirectoryCache, local: &LocalSource) {
 }
 
 /// Follows the local replica of `_system` for as long as the node runs.
-async fn follow_local(cache: Arc<DirectoryCache>, local: LocalSource) {
+async fn follow_local(cache: Arc<MetadataCache>, local: LocalSource) {
     let mut tips = local.feed.subscribe(VaultRef::SYSTEM, 0);
     loop {
         // While a snapshot is being installed, the rows are not a consistent state.
@@ -221,7 +221,7 @@ async fn follow_local(cache: Arc<DirectoryCache>, local: LocalSource) {
 }
 
 /// Marks the cache as settled once it includes everything that `_system` has committed. Never returns.
-async fn settle(cache: &DirectoryCache, local: &LocalSource) {
+async fn settle(cache: &MetadataCache, local: &LocalSource) {
     while !cache.copy.is_settled() {
         if read_index(&local.shards, ShardId::SYSTEM, POLL_INTERVAL).await.is_ok()
             && let Ok(tip) = local.reader.tip(VaultRef::SYSTEM)
@@ -229,13 +229,13 @@ async fn settle(cache: &DirectoryCache, local: &LocalSource) {
         {
             cache.copy.settle();
         }
-        tokio::time::sleep(SETTLING_PAUSE).await;
+        tokio::time::sleep(SETTLE_POLL_INTERVAL).await;
     }
     std::future::pending().await
 }
 
 /// Advances the cache to the tip of the local replica.
-fn catch_up(cache: &DirectoryCache, reader: &StateReader) -> Result<(), DirectoryError> {
+fn catch_up(cache: &MetadataCache, reader: &StateReader) -> Result<(), DirectoryError> {
     #[cfg(feature = "failpoints")]
     fail::fail_point!("directory::stale", |_| Ok(()));
     loop {
@@ -307,22 +307,22 @@ fn changes_of_block(
 }
 
 /// Serves the local replica of the metadata to other nodes, and registers new nodes.
-pub struct LocalDirectory {
-    cache: Arc<DirectoryCache>,
+pub struct LocalMetadataService {
+    cache: Arc<MetadataCache>,
     source: LocalSource,
     peers: Arc<PeerState>,
     /// Registers one node at a time: the metadata must not change during the decision.
-    joining: tokio::sync::Mutex<joining::JoinMemory>,
+    joining: tokio::sync::Mutex<joining::JoinState>,
 }
 
-impl LocalDirectory {
+impl LocalMetadataService {
     /// Creates the service for the local replica, if there is one. `peers` tracks which nodes are alive.
     pub fn new(
-        cache: Arc<DirectoryCache>,
+        cache: Arc<MetadataCache>,
         source: LocalSource,
         peers: Arc<PeerState>,
-    ) -> LocalDirectory {
-        LocalDirectory { cache, source, peers, joining: tokio::sync::Mutex::default() }
+    ) -> LocalMetadataService {
+        LocalMetadataService { cache, source, peers, joining: tokio::sync::Mutex::default() }
     }
 
     /// True if the local replica is readable and still a member of its shard.
@@ -332,8 +332,8 @@ impl LocalDirectory {
 }
 
 #[tonic::async_trait]
-impl DirectoryService for LocalDirectory {
-    async fn join(&self, joining: JoiningNode) -> Result<NodeId, JoinRefusal> {
+impl MetadataService for LocalMetadataService {
+    async fn join(&self, joining: JoiningNode) -> Result<NodeId, JoinRejection> {
         self.register(joining).await
     }
 

@@ -18,7 +18,7 @@ use ledger_types::{ShardId, VaultRef};
 use tracing::warn;
 
 use super::ClusterAccess;
-use super::side_tasks::SideTasks;
+use super::side_tasks::KeyedTasks;
 
 pub(crate) use confirm::answer as confirm_release;
 pub(super) use confirm::catch_up;
@@ -35,7 +35,7 @@ pub(super) const HAND_OVERS_MAX: usize = 256;
 /// Drives every recorded move to completion while this node leads `_system`. Runs until the task is aborted.
 pub async fn run(access: ClusterAccess) {
     let mut revisions = access.directory.subscribe();
-    let mut tasks = SideTasks::default();
+    let mut tasks = KeyedTasks::default();
     loop {
         if leads_system(&access) {
             match hand_overs(&access.reader) {

@@ -42,7 +42,7 @@ impl VoterSets {
 }
 
 /// Returns true as soon as the nodes that agree satisfy `enough`.
-pub(super) async fn do_enough_agree(
+pub(super) async fn quorum_agrees(
     mut answers: JoinSet<(NodeId, bool)>,
     enough: impl Fn(&BTreeSet<NodeId>) -> bool,
 ) -> bool {
@@ -59,7 +59,7 @@ pub(super) async fn do_enough_agree(
 }
 
 /// Returns true as soon as more than half of `count` nodes agree.
-pub(super) async fn do_most_agree(mut answers: JoinSet<bool>, count: usize) -> bool {
+pub(super) async fn majority_agrees(mut answers: JoinSet<bool>, count: usize) -> bool {
     let mut confirmed = 0;
     while let Some(answer) = answers.join_next().await {
         confirmed += usize::from(matches!(answer, Ok(true)));
@@ -101,7 +101,7 @@ mod tests {
                     }
                 });
             }
-            do_most_agree(asked, answers.len())
+            majority_agrees(asked, answers.len())
         };
         assert!(asked(&[Some(true), None, Some(true)]).await, "one node never responds");
         assert!(!asked(&[Some(true), Some(false), Some(false)]).await);

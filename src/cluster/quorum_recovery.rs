@@ -18,7 +18,7 @@ use ledger_types::ShardId;
 use tracing::warn;
 
 use super::ClusterAccess;
-use super::side_tasks::SideTasks;
+use super::side_tasks::KeyedTasks;
 use reopening::reopen;
 
 pub(super) use adopting::{given_up_epoch, is_beyond_repair};
@@ -39,7 +39,7 @@ pub async fn run(access: ClusterAccess, tick: Duration) {
     let mut revisions = access.directory.subscribe();
     // Keyed by epoch as well, because a shard may lose its quorum again during its recovery.
     let mut leaderless: BTreeMap<(ShardId, u64), Instant> = BTreeMap::new();
-    let mut tasks = SideTasks::default();
+    let mut tasks = KeyedTasks::default();
     loop {
         let recoveries = access.directory.copy.recoveries();
         for recovery in &recoveries {
@@ -56,7 +56,7 @@ pub async fn run(access: ClusterAccess, tick: Duration) {
                     *since = Instant::now();
                 } else if since.elapsed() >= tick * LEADERLESS_TICKS {
                     *since = Instant::now();
-                    tasks.begin(recovery.shard, go_on_alone(access.clone(), *recovery));
+                    tasks.begin(recovery.shard, force_single_voter(access.clone(), *recovery));
                 }
             }
         }
@@ -94,7 +94,7 @@ fn recovery_of(access: &ClusterAccess, shard: ShardId) -> Option<RecoveryEntity>
 }
 
 /// Forces the local replica to become the only voter, once `_system` confirms the recovery.
-async fn go_on_alone(access: ClusterAccess, recovery: RecoveryEntity) {
+async fn force_single_voter(access: ClusterAccess, recovery: RecoveryEntity) {
     let RecoveryEntity { shard, replica_id, epoch, log_epoch } = recovery;
     if !access.confirms(&recovery_key(shard), &recovery.encode()).await {
         return;

@@ -23,7 +23,7 @@ use tracing::{info, warn};
 
 use super::commands::propose_system;
 use super::redundancy::cluster_setting;
-use super::side_tasks::SideTasks;
+use super::side_tasks::KeyedTasks;
 use super::{ClusterAccess, feature_level};
 use crate::config::Config;
 use crate::lifecycle::scan_schedule::ScanSchedule;
@@ -72,10 +72,10 @@ impl Reconciler {
     /// Repeats the checks until the task is aborted.
     pub async fn run(self: Arc<Reconciler>) {
         let access = &self.access;
-        let found = self.found_command();
+        let found = self.bootstrap_command();
         let mut revisions = access.directory.subscribe();
         let mut remembered = self.peers.remembered_addresses().unwrap_or_default();
-        let (mut vault_tasks, mut reports) = (SideTasks::default(), SideTasks::default());
+        let (mut vault_tasks, mut reports) = (KeyedTasks::default(), KeyedTasks::default());
         let mut schedule = ScanSchedule::default();
         loop {
             self.remember_addresses(&mut remembered);
@@ -105,7 +105,7 @@ impl Reconciler {
     }
 
     /// Runs the steps that need a scan of all shards. `leads` is true on the leader of `_system`.
-    async fn scan_shards(&self, leads: bool, reports: &mut SideTasks<Subject>) -> Backlog {
+    async fn scan_shards(&self, leads: bool, reports: &mut KeyedTasks<Subject>) -> Backlog {
         let access = &self.access;
         let mut backlog = self.start_replicas(reports).max(members::name_members(access, reports));
         // Nodes of the previous release do not support the log entries for membership changes.
@@ -119,7 +119,7 @@ impl Reconciler {
     }
 
     /// Reports destroyed replicas so that their tombstones are removed, once the cluster's feature level allows it.
-    fn report_destroyed(&self, reports: &mut SideTasks<Subject>) {
+    fn report_destroyed(&self, reports: &mut KeyedTasks<Subject>) {
         if !feature_level::is_elastic(&self.access.directory.copy) {
             return;
         }
@@ -131,7 +131,7 @@ impl Reconciler {
     }
 
     /// The first command of `_system`, built from the genesis.
-    fn found_command(&self) -> BootstrapCluster {
+    fn bootstrap_command(&self) -> BootstrapCluster {
         let genesis = &self.genesis;
         let founders = genesis.founders().iter();
         BootstrapCluster {
@@ -199,7 +199,7 @@ impl Reconciler {
     }
 
     /// Starts replicas that the metadata places on this exact store and that do not run yet.
-    fn start_replicas(&self, tasks: &mut SideTasks<Subject>) -> Backlog {
+    fn start_replicas(&self, tasks: &mut KeyedTasks<Subject>) -> Backlog {
         let directory = &self.access.directory.copy;
         let node = self.access.identity.node;
         let registered = directory.node(node).is_some_and(|entity| {
@@ -222,7 +222,11 @@ impl Reconciler {
             let record = first_record(&shard, ours);
             match create_shard(&self.store, &record, &[]) {
                 Ok(()) => {
-                    info!(shard = shard.id.0, replica_id = ours.replica_id.0, "created local replica");
+                    info!(
+                        shard = shard.id.0,
+                        replica_id = ours.replica_id.0,
+                        "created local replica"
+                    );
                     self.access.shards.start(record);
                     if leads_first(&shard, ours) {
                         self.access.shards.campaign(shard.id);
@@ -238,7 +242,7 @@ impl Reconciler {
     }
 
     /// The tasks of the metadata shard's leader.
-    async fn lead(&self, found: &BootstrapCluster, vault_tasks: &mut SideTasks<ShardId>) {
+    async fn lead(&self, found: &BootstrapCluster, vault_tasks: &mut KeyedTasks<ShardId>) {
         let directory = &self.access.directory.copy;
         if directory.cluster().is_none() {
             system(&self.access, &SystemCommand::BootstrapCluster(found.clone())).await;

@@ -24,14 +24,14 @@ use super::hand_over::{
     self, HAND_OVERS_MAX, MoveError, StoredEntities, adopted_bytes, check_accepted, hand_over,
     leads_system, measure_pause, rehearse,
 };
-use super::side_tasks::SideTasks;
+use super::side_tasks::KeyedTasks;
 
 /// Interval between two steps of a relocation, and between reads of the records.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Retry delay after a vault move that could not start.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// How long a step waits for its vault move. The move continues after this timeout.
-const HAND_OVER_TIME_MAX: Duration = Duration::from_secs(10);
+const VAULT_MOVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const _: () = assert!(RELOCATIONS_MAX <= HAND_OVERS_MAX, "all relocations must fit in one page");
 
@@ -70,7 +70,7 @@ async fn take_steps<S>(
 ) where
     S: Future<Output = ()> + Send + 'static,
 {
-    let mut tasks = SideTasks::default();
+    let mut tasks = KeyedTasks::default();
     loop {
         for record in records() {
             let (transit, step) = (record.transit, step(record));
@@ -105,16 +105,20 @@ async fn take_step(access: ClusterAccess, relocation: RelocationEntity) {
                 // `_system` is still checking the vaults, in batches.
                 Ok(SystemResult::ShardClosing { .. }) => {}
                 Ok(_) => info!(transit = transit.0, "finished vault relocation"),
-                Err(refusal) => info!(?refusal, "failed to propose the end of a relocation; will retry"),
+                Err(refusal) => {
+                    info!(?refusal, "failed to propose the end of a relocation; will retry")
+                }
             }
         }
-        Err(fault) => warn!(transit = transit.0, %fault, "failed to determine the next relocation step"),
+        Err(fault) => {
+            warn!(transit = transit.0, %fault, "failed to determine the next relocation step")
+        }
     }
 }
 
 async fn take_hand_over(access: &ClusterAccess, begin: BeginHandOver, pause_max: Duration) {
     let (from, to) = (begin.source.0, begin.target.0);
-    match hand_over(access, begin, (pause_max, HAND_OVER_TIME_MAX)).await {
+    match hand_over(access, begin, (pause_max, VAULT_MOVE_TIMEOUT)).await {
         Ok(outcome) if outcome.owner.0 == to => {
             info!(from, to, "completed vault move for relocation");
         }

@@ -11,18 +11,18 @@ use tokio::task::JoinSet;
 const TASKS_MAX: usize = 4_096;
 
 /// The running tasks, by subject.
-pub(super) struct SideTasks<S> {
+pub(super) struct KeyedTasks<S> {
     tasks: JoinSet<S>,
     busy: BTreeSet<S>,
 }
 
-impl<S> Default for SideTasks<S> {
-    fn default() -> SideTasks<S> {
-        SideTasks { tasks: JoinSet::new(), busy: BTreeSet::new() }
+impl<S> Default for KeyedTasks<S> {
+    fn default() -> KeyedTasks<S> {
+        KeyedTasks { tasks: JoinSet::new(), busy: BTreeSet::new() }
     }
 }
 
-impl<S: Ord + Copy + Send + 'static> SideTasks<S> {
+impl<S: Ord + Copy + Send + 'static> KeyedTasks<S> {
     pub(super) fn is_busy(&self, subject: S) -> bool {
         self.busy.contains(&subject)
     }
@@ -56,7 +56,7 @@ mod tests {
 
     #[tokio::test]
     async fn hung_task_blocks_only_its_own_subject() {
-        let mut tasks = SideTasks::default();
+        let mut tasks = KeyedTasks::default();
         let (finish, finished) = oneshot::channel::<()>();
         tasks.begin(1, async { finished.await.unwrap() });
         tasks.begin(1, async { panic!("it has a task") });

@@ -16,7 +16,7 @@ use tonic::{Request, Status};
 use tracing::debug;
 
 use super::bundle_link::{BundleLinkError, follow_at, prove};
-use super::majority::do_most_agree;
+use super::majority::majority_agrees;
 use super::{ClusterAccess, ConfirmedEntities};
 use crate::membership::{GenesisPromise, is_majority};
 
@@ -58,8 +58,8 @@ impl ClusterAccess {
             // A signed proof outweighs any number of unsigned responses.
             Proved::Other => false,
             Proved::Nothing => {
-                !does_founder_deny(self, genesis, (key, value)).await
-                    && do_most_read(self, addresses, (key, value)).await
+                !initial_member_disagrees(self, genesis, (key, value)).await
+                    && majority_reads_value(self, addresses, (key, value)).await
             }
         };
         if is_confirmed {
@@ -163,7 +163,7 @@ fn addresses(access: &ClusterAccess) -> Vec<String> {
 }
 
 /// True if a majority of these nodes returns this value from `_system`.
-async fn do_most_read(
+async fn majority_reads_value(
     access: &ClusterAccess,
     addresses: Vec<String>,
     (key, value): (&str, &[u8]),
@@ -176,11 +176,11 @@ async fn do_most_read(
             found.is_ok_and(|found| found == Some(value))
         });
     }
-    do_most_agree(answers, count).await
+    majority_agrees(answers, count).await
 }
 
 /// True if an initial member returns a different value. Forged metadata may list forged members that agree with it.
-async fn does_founder_deny(
+async fn initial_member_disagrees(
     access: &ClusterAccess,
     genesis: &GenesisPromise,
     (key, value): (&str, &[u8]),

@@ -50,10 +50,7 @@ fn unknown_flag_fails_and_unknown_variable_warns() {
     let error = gather(&[("data-dri", "x")], &[]).expect_err("unknown");
     assert!(error.to_string().contains("`data-dir`"), "{error}");
     let said = warnings(&[("LEDGER_SHARD", "4")]);
-    assert_eq!(
-        said,
-        ["ignoring unknown setting LEDGER_SHARD; did you mean LEDGER_SHARDS?"]
-    );
+    assert_eq!(said, ["ignoring unknown setting LEDGER_SHARD; did you mean LEDGER_SHARDS?"]);
     let said = warnings(&[("LEDGER_FOO", "4"), ("LEDGER_HTTP_PORT", "9090")]);
     assert_eq!(said[0], "ignoring unknown setting LEDGER_FOO");
     assert_eq!(said.len(), 2, "a port variable that is not a service link may be a mistake");
@@ -69,10 +66,7 @@ fn legacy_variables_are_read_with_deprecation_warning() {
         let name = format!("INFERADB__LEDGER__{earlier}");
         let value_of = |environment: &[(&str, &str)]| {
             let raw = gather(&[], environment).expect("it is known");
-            assert_eq!(
-                raw.warnings(),
-                [format!("{name} is deprecated; rename it to {present}")]
-            );
+            assert_eq!(raw.warnings(), [format!("{name} is deprecated; rename it to {present}")]);
             let value = raw.written().find(|(env, ..)| *env == present);
             value.map(|(_, value, origin)| (value.to_owned(), origin))
         };

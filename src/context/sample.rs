@@ -75,11 +75,9 @@ impl NodeValues<'_> {
             "Bytes of Raft messages queued for the node's shards.",
             |node| node.shards.bytes_in_flight().1 as f64,
         );
-        self.gauge(
-            "ledger_access_is_closed",
-            "1 if authorization is enabled, else 0.",
-            |node| f64::from(u8::from(!node.directory.copy.is_open())),
-        );
+        self.gauge("ledger_access_is_closed", "1 if authorization is enabled, else 0.", |node| {
+            f64::from(u8::from(!node.directory.copy.is_open()))
+        });
         self.counter(
             "ledger_rate_limited_total",
             "Requests rejected because their namespace exceeded a limit on this node.",

@@ -61,7 +61,7 @@ impl Failure {
             Failure::TooManyStreams { .. } => (Code::ResourceExhausted, "TOO_MANY_STREAMS"),
             Failure::IdleStream | Failure::UnreadStream => (Code::ResourceExhausted, "IDLE_STREAM"),
             Failure::Damaged => (Code::Unavailable, "MESSAGE_DAMAGED"),
-            Failure::AnswerTooLarge { .. } | Failure::BeyondClient { .. } => {
+            Failure::AnswerTooLarge { .. } | Failure::ClientLimitExceeded { .. } => {
                 (Code::ResourceExhausted, "ANSWER_TOO_LARGE")
             }
             Failure::WrongClientSecret => (Code::PermissionDenied, "WRONG_CLIENT_SECRET"),
@@ -72,7 +72,7 @@ impl Failure {
             Failure::ContractMixed { .. } => (Code::FailedPrecondition, "SEQUENCE_CONTRACT_MIXED"),
             Failure::VaultUnavailable(_) => (Code::FailedPrecondition, "VAULT_UNAVAILABLE"),
             Failure::NotCosigned { .. } => (Code::Unavailable, "NOT_COSIGNED"),
-            Failure::DiskSpace { .. } | Failure::NoRoom { .. } => {
+            Failure::DiskSpace { .. } | Failure::ShardDiskFull { .. } => {
                 (Code::ResourceExhausted, "DISK_SPACE_LOW")
             }
             Failure::NotOffered { .. } => (Code::Unimplemented, "NOT_OFFERED"),
@@ -163,7 +163,10 @@ pub(crate) fn of_transport(status: &Status) -> Option<Failure> {
             Some(Failure::limit("message", limit, max + 1, max))
         }
         Code::InvalidArgument => status.message().strip_prefix(UNKNOWN_FIELD).map(|field| {
-            Failure::field(field, "the request has a field number that this server version does not support")
+            Failure::field(
+                field,
+                "the request has a field number that this server version does not support",
+            )
         }),
         // Too large as received, or after decompression.
         Code::OutOfRange | Code::ResourceExhausted => {
@@ -210,7 +213,7 @@ impl Failure {
             ],
             Failure::NotLeader { shard, leader: None }
             | Failure::NoQuorum { shard }
-            | Failure::NoRoom { shard } => {
+            | Failure::ShardDiskFull { shard } => {
                 vec![("group", shard.to_string())]
             }
             Failure::WrongShard { owner_epoch: Some(epoch) } => {
@@ -250,7 +253,7 @@ impl Failure {
             Failure::IdleStream | Failure::UnreadStream => {
                 Some(("stream_idle_ms_max", STREAM_IDLE_MS_MAX))
             }
-            Failure::BeyondClient { max } => Some((ANSWER_BYTES, *max)),
+            Failure::ClientLimitExceeded { max } => Some((ANSWER_BYTES, *max)),
             Failure::Limit { limit, max, .. }
             | Failure::NamespaceBusy { limit, max, .. }
             | Failure::TooManyWatches { limit, max }
@@ -268,7 +271,7 @@ mod tests {
         PermissionDenied, ResourceExhausted, Unavailable, Unimplemented, Unknown,
     };
     use ledger_router::Target;
-    use ledger_router::planner::PlanRefusal;
+    use ledger_router::planner::PlanBlocker;
     use ledger_types::access::Permission;
     use ledger_types::limits::KEY_BYTES_MAX;
     use ledger_types::{InvalidInput, NamespaceId, NodeId, ShardId, VaultRef};
@@ -305,7 +308,7 @@ mod tests {
                 "FEATURE_LEVEL_UNKNOWN",
             ),
             (Failure::FeatureLevelTooLow, FailedPrecondition, "FEATURE_LEVEL_TOO_LOW"),
-            (Failure::ChangeRefused(PlanRefusal::LastNode), FailedPrecondition, "CHANGE_REFUSED"),
+            (Failure::ChangeRefused(PlanBlocker::LastNode), FailedPrecondition, "CHANGE_REFUSED"),
             (not_permitted, PermissionDenied, "NOT_PERMITTED"),
             (Failure::AccessRefused("no".into()), FailedPrecondition, "ACCESS_REFUSED"),
             (Failure::NameTaken("a".into()), AlreadyExists, "NAMESPACE_EXISTS"),
@@ -320,12 +323,12 @@ mod tests {
             (Failure::IdleStream, ResourceExhausted, "IDLE_STREAM"),
             (Failure::UnreadStream, ResourceExhausted, "IDLE_STREAM"),
             (Failure::Damaged, Unavailable, "MESSAGE_DAMAGED"),
-            (Failure::BeyondClient { max: 1 }, ResourceExhausted, "ANSWER_TOO_LARGE"),
+            (Failure::ClientLimitExceeded { max: 1 }, ResourceExhausted, "ANSWER_TOO_LARGE"),
             (Failure::WrongClientSecret, PermissionDenied, "WRONG_CLIENT_SECRET"),
             (Failure::Deadline, DeadlineExceeded, "DEADLINE_EXCEEDED"),
             (Failure::VaultUnavailable(vault), FailedPrecondition, "VAULT_UNAVAILABLE"),
             (Failure::DiskSpace { free: 1, min: 2 }, ResourceExhausted, "DISK_SPACE_LOW"),
-            (Failure::NoRoom { shard: ShardId(1) }, ResourceExhausted, "DISK_SPACE_LOW"),
+            (Failure::ShardDiskFull { shard: ShardId(1) }, ResourceExhausted, "DISK_SPACE_LOW"),
             (Failure::NotOffered { method: "m", why: "w" }, Unimplemented, "NOT_OFFERED"),
             (Failure::Store("s".into()), Internal, "STORE_FAULT"),
         ];

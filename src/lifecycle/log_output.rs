@@ -15,7 +15,7 @@ use tracing_subscriber::fmt::MakeWriter;
 /// Maximum number of queued lines. Further lines are dropped.
 const LINES_QUEUED_MAX: usize = 10_000;
 /// Timeout for flushing the log before the process exits.
-const LAST_LINES_TIME: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The output of this process's log.
 static PROCESS_OUTPUT: OnceLock<LogOutput> = OnceLock::new();
@@ -41,7 +41,7 @@ pub fn standard_error() -> io::Result<LogOutput> {
 /// Waits briefly for queued lines before the process exits.
 pub fn flush() {
     if let Some(output) = PROCESS_OUTPUT.get() {
-        output.flush(LAST_LINES_TIME);
+        output.flush(FLUSH_TIMEOUT);
     }
 }
 

@@ -22,7 +22,7 @@ const POLL_INTERVAL_AT_START: Duration = Duration::from_millis(50);
 const START_TIME: Duration = Duration::from_secs(5);
 /// Ticks after the start within which any leader of a local replica has contacted it. Nodes connect to a restarted one
 /// as soon as it contacts them, and a leader sends a heartbeat every second tick.
-const HEARING_TICKS: u32 = 20;
+const LEADER_CONTACT_TICKS: u32 = 20;
 const SHARDS_NAMED_MAX: usize = 8;
 
 /// The latest check of this node's replicas.
@@ -111,7 +111,7 @@ pub struct ReadinessCheck {
 impl ReadinessCheck {
     /// Repeats the check until the task is aborted.
     pub async fn run(self: Arc<ReadinessCheck>) {
-        let mut watch = ReplicaWatch::new(self.tick * HEARING_TICKS, self.wait);
+        let mut watch = ReplicaWatch::new(self.tick * LEADER_CONTACT_TICKS, self.wait);
         let mut schedule = ScanSchedule::default();
         loop {
             let mut is_held = false;

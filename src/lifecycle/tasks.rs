@@ -12,9 +12,9 @@ use tokio::task::{JoinHandle, JoinSet};
 use tracing::error;
 
 /// Initial backoff before a task is restarted; it doubles with each panic.
-const RESTART_PAUSE_MIN: Duration = Duration::from_millis(100);
+const RESTART_BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Maximum backoff before a task is restarted.
-const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
+const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// Panics of background tasks, by the task's name.
 pub static TASK_PANICS: LazyLock<IntCounterVec> = LazyLock::new(|| {
@@ -34,7 +34,7 @@ where
 {
     let panics = TASK_PANICS.with_label_values(&[name]);
     tokio::spawn(async move {
-        let mut pause = RESTART_PAUSE_MIN;
+        let mut pause = RESTART_BACKOFF_MIN;
         loop {
             // Dropping the set, as happens when this task is aborted, aborts its tasks.
             let mut running = JoinSet::new();
@@ -47,7 +47,7 @@ where
                 _ => return,
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RESTART_PAUSE_MAX);
+            pause = (pause * 2).min(RESTART_BACKOFF_MAX);
         }
     })
 }

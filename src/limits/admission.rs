@@ -16,7 +16,7 @@ use ledger_shard::IN_FLIGHT_BYTES_MAX;
 use ledger_types::NamespaceId;
 use parking_lot::Mutex;
 
-use super::past_reads::{PastReadPermit, PastReads};
+use super::past_reads::{HistoricalReadLimiter, HistoricalReadPermit};
 
 /// Maximum bytes of in-flight proposals per namespace. It is half of the node's limit, so that a single namespace
 /// cannot block the others.
@@ -33,7 +33,7 @@ pub struct Admission {
     buckets: Mutex<HashMap<NamespaceId, TokenBucket>>,
     refused: AtomicU64,
     proposed: Shares<NamespaceId>,
-    past_reads: PastReads,
+    past_reads: HistoricalReadLimiter,
 }
 
 impl Admission {
@@ -45,7 +45,7 @@ impl Admission {
             buckets: Mutex::default(),
             refused: AtomicU64::new(0),
             proposed: Shares::default(),
-            past_reads: PastReads::new(processors),
+            past_reads: HistoricalReadLimiter::new(processors),
         }
     }
 
@@ -67,7 +67,7 @@ impl Admission {
         &self,
         namespace: NamespaceId,
         wait_max: Duration,
-    ) -> Option<PastReadPermit> {
+    ) -> Option<HistoricalReadPermit> {
         let permit = tokio::time::timeout(wait_max, self.past_reads.acquire(namespace)).await.ok();
         self.count(permit.is_none());
         permit
@@ -294,7 +294,11 @@ mod tests {
         assert!((0.49..0.51).contains(&waits.as_secs_f64()), "{waits:?}");
         assert_eq!(admission.check_paid(one, now), Err(waits));
         assert_eq!(admission.check_paid(one, now + waits), Ok(()));
-        assert_eq!(admission.check_paid(NamespaceId(2), now), Ok(()), "namespaces are charged separately");
+        assert_eq!(
+            admission.check_paid(NamespaceId(2), now),
+            Ok(()),
+            "namespaces are charged separately"
+        );
     }
 
     #[test]

@@ -17,18 +17,18 @@ type Namespaces = Arc<Mutex<HashMap<NamespaceId, Arc<Semaphore>>>>;
 
 /// The slots of a node.
 #[derive(Debug)]
-pub struct PastReads {
+pub struct HistoricalReadLimiter {
     slots: Arc<Semaphore>,
     namespace_max: usize,
     namespaces: Namespaces,
 }
 
-impl PastReads {
+impl HistoricalReadLimiter {
     /// Creates two slots per processor.
-    pub fn new(processors: usize) -> PastReads {
+    pub fn new(processors: usize) -> HistoricalReadLimiter {
         let max = (2 * processors).max(SLOTS_MIN);
         let slots = Arc::new(Semaphore::new(max));
-        PastReads { slots, namespace_max: max / 2, namespaces: Arc::default() }
+        HistoricalReadLimiter { slots, namespace_max: max / 2, namespaces: Arc::default() }
     }
 
     /// Maximum number of slots for one namespace.
@@ -37,7 +37,7 @@ impl PastReads {
     }
 
     /// Waits for a slot, behind the namespace's earlier requests. May be canceled.
-    pub async fn acquire(&self, namespace: NamespaceId) -> PastReadPermit {
+    pub async fn acquire(&self, namespace: NamespaceId) -> HistoricalReadPermit {
         let mut permit = self.queue_up(namespace);
         let queue = permit.queue.clone().expect("it was just made");
         let open = "the semaphores are never closed";
@@ -46,18 +46,18 @@ impl PastReads {
         permit
     }
 
-    fn queue_up(&self, namespace: NamespaceId) -> PastReadPermit {
+    fn queue_up(&self, namespace: NamespaceId) -> HistoricalReadPermit {
         let mut namespaces = self.namespaces.lock();
         let queue = namespaces.entry(namespace);
         let queue = queue.or_insert_with(|| Arc::new(Semaphore::new(self.namespace_max)));
         let (queue, namespaces) = (Some(queue.clone()), self.namespaces.clone());
-        PastReadPermit { namespaces, namespace, queue, permits: (None, None) }
+        HistoricalReadPermit { namespaces, namespace, queue, permits: (None, None) }
     }
 }
 
 /// A slot or a queue position, released on drop.
 #[derive(Debug)]
-pub struct PastReadPermit {
+pub struct HistoricalReadPermit {
     namespaces: Namespaces,
     namespace: NamespaceId,
     /// `None` only while this is dropped.
@@ -65,7 +65,7 @@ pub struct PastReadPermit {
     permits: (Option<OwnedSemaphorePermit>, Option<OwnedSemaphorePermit>),
 }
 
-impl Drop for PastReadPermit {
+impl Drop for HistoricalReadPermit {
     /// The last permit of a namespace removes its queue.
     fn drop(&mut self) {
         let mut namespaces = self.namespaces.lock();
@@ -84,14 +84,14 @@ mod tests {
     use super::*;
 
     /// Acquires a slot if one is free immediately.
-    async fn now(reads: &PastReads, namespace: u64) -> Option<PastReadPermit> {
+    async fn now(reads: &HistoricalReadLimiter, namespace: u64) -> Option<HistoricalReadPermit> {
         let permit = reads.acquire(NamespaceId(namespace));
         tokio::time::timeout(Duration::from_millis(1), permit).await.ok()
     }
 
     #[tokio::test]
     async fn namespace_gets_at_most_half_of_the_slots() {
-        let reads = PastReads::new(2);
+        let reads = HistoricalReadLimiter::new(2);
         assert_eq!(reads.namespace_max(), 2);
         let busy = (now(&reads, 1).await.unwrap(), now(&reads, 1).await.unwrap());
         assert!(now(&reads, 1).await.is_none());

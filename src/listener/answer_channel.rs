@@ -18,14 +18,14 @@ use super::connections::{Caller, HeldMemory, Side};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A response and the memory reserved for it.
-pub(crate) struct CountedAnswer<T> {
+pub(crate) struct MeteredResponse<T> {
     answer: Result<T, Status>,
     _held: Option<HeldMemory>,
 }
 
 /// The sending end of a response stream.
-pub(crate) struct AnswerSender<T> {
-    sender: mpsc::Sender<CountedAnswer<T>>,
+pub(crate) struct ResponseSender<T> {
+    sender: mpsc::Sender<MeteredResponse<T>>,
     /// Holds no bytes itself; each response reserves its own on the same connection.
     memory: Option<HeldMemory>,
 }
@@ -34,15 +34,15 @@ pub(crate) struct AnswerSender<T> {
 pub(crate) fn answer_channel<T: Send + 'static>(
     places: usize,
     extensions: &Extensions,
-) -> (AnswerSender<T>, impl Stream<Item = Result<T, Status>> + Send + use<T>) {
+) -> (ResponseSender<T>, impl Stream<Item = Result<T, Status>> + Send + use<T>) {
     let (sender, receiver) = mpsc::channel(places);
     let caller = extensions.get::<Arc<Caller>>();
-    let memory = caller.map(|caller| caller.hold_anyway(Side::Client, 0));
-    let answers = ReceiverStream::new(receiver).map(|counted: CountedAnswer<T>| counted.answer);
-    (AnswerSender { sender, memory }, answers)
+    let memory = caller.map(|caller| caller.hold_unchecked(Side::Client, 0));
+    let answers = ReceiverStream::new(receiver).map(|counted: MeteredResponse<T>| counted.answer);
+    (ResponseSender { sender, memory }, answers)
 }
 
-impl<T: Message> AnswerSender<T> {
+impl<T: Message> ResponseSender<T> {
     /// Waits until there is memory for another response. Returns false if the client has disconnected.
     pub(crate) async fn has_room(&self) -> bool {
         while !self.memory.as_ref().is_none_or(HeldMemory::has_room) {
@@ -55,14 +55,14 @@ impl<T: Message> AnswerSender<T> {
     }
 
     /// Charges a response to the connection until the transport takes it.
-    pub(crate) fn count(&self, answer: Result<T, Status>) -> CountedAnswer<T> {
+    pub(crate) fn count(&self, answer: Result<T, Status>) -> MeteredResponse<T> {
         let bytes = answer.as_ref().map_or(0, Message::encoded_len) as u64;
         let held = self.memory.as_ref().map(|memory| memory.another(bytes));
-        CountedAnswer { answer, _held: held }
+        MeteredResponse { answer, _held: held }
     }
 
     /// Queues a response, waiting for capacity. Returns false if the client has disconnected.
-    pub(crate) async fn send(&self, answer: CountedAnswer<T>) -> bool {
+    pub(crate) async fn send(&self, answer: MeteredResponse<T>) -> bool {
         self.sender.send(answer).await.is_ok()
     }
 

@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 
-use super::connections::{HeldMemory, REQUEST_BYTES_MIN, RequestPlace};
+use super::connections::{HeldMemory, REQUEST_BYTES_MIN, RequestPermit};
 use crate::error::Failure;
 
 /// Each message is preceded by one byte for the compression flag and four for the length.
@@ -90,15 +90,15 @@ pub(crate) struct RequestBody {
     /// Data withheld until its last message is complete and checked.
     unchecked: VecDeque<Bytes>,
     /// Set while a timeout is running.
-    time_is_up: Option<Pin<Box<Sleep>>>,
+    timeout_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl RequestBody {
     /// Counts the bytes of `inner`. The request has already reserved its minimum.
-    pub(crate) fn new(inner: Body, place: &RequestPlace, arrival: Arrival) -> RequestBody {
+    pub(crate) fn new(inner: Body, place: &RequestPermit, arrival: Arrival) -> RequestBody {
         let (held, partial) = (place.held().another(0), PartialMessage::default());
         let (check, unchecked) = (None, VecDeque::new());
-        RequestBody { inner, held, arrival, partial, check, unchecked, time_is_up: None }
+        RequestBody { inner, held, arrival, partial, check, unchecked, timeout_timer: None }
     }
 
     /// Enables checksum verification: a message is passed on only after its checksum is verified.
@@ -116,7 +116,7 @@ impl RequestBody {
             Arrival::Each { message: time, .. } | Arrival::Whole(time) => (time, Failure::Deadline),
         };
         // Most bodies arrive at once and need no timer.
-        let timer = self.time_is_up.get_or_insert_with(|| Box::pin(tokio::time::sleep(time)));
+        let timer = self.timeout_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(time)));
         ready!(timer.as_mut().poll(context));
         self.held.refusals().late.inc();
         Poll::Ready(failure.into())
@@ -134,7 +134,7 @@ impl RequestBody {
         }
         let is_same_message = before > 0 && self.partial.bytes() == before + data.len();
         if !matches!(self.arrival, Arrival::Whole(_)) && !is_same_message {
-            self.time_is_up = None;
+            self.timeout_timer = None;
         }
         Ok(())
     }
@@ -210,16 +210,16 @@ impl HttpBody for RequestBody {
 
 /// The body of a response. Each chunk is charged until it is sent, since it stays in memory if the client does not
 /// read.
-pub(crate) struct AnswerBody {
+pub(crate) struct MeteredResponseBody {
     inner: Body,
-    place: RequestPlace,
+    place: RequestPermit,
     is_over: bool,
 }
 
-impl AnswerBody {
+impl MeteredResponseBody {
     /// Counts the bytes of `inner`.
-    pub(crate) fn new(inner: Body, place: RequestPlace) -> AnswerBody {
-        AnswerBody { inner, place, is_over: false }
+    pub(crate) fn new(inner: Body, place: RequestPermit) -> MeteredResponseBody {
+        MeteredResponseBody { inner, place, is_over: false }
     }
 
     fn count(&mut self, data: Bytes) -> Frame<Bytes> {
@@ -255,7 +255,7 @@ impl AsRef<[u8]> for Piece {
     }
 }
 
-impl HttpBody for AnswerBody {
+impl HttpBody for MeteredResponseBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 pub use accept::Acceptor;
 pub use connection::{
-    Caller, Connection, Handshake, HeldMemory, MemoryLimits, REQUEST_BYTES_MIN, RequestPlace, Side,
+    Caller, Connection, Handshake, HeldMemory, MemoryLimits, REQUEST_BYTES_MIN, RequestPermit, Side,
 };
 
 use crate::metrics::ListenerMetrics;
@@ -82,7 +82,7 @@ impl Connections {
     }
 
     /// Gives a new connection a slot regardless of the limits.
-    fn join_anyway(self: &Arc<Self>, address: SocketAddr) -> Option<JoinedCaller> {
+    fn join_unlimited(self: &Arc<Self>, address: SocketAddr) -> Option<JoinedCaller> {
         self.admit(address, true)
     }
 
@@ -111,7 +111,7 @@ impl Connections {
             reached: OnceLock::new(),
             arrival,
             requests: AtomicUsize::new(0),
-            has_asked: AtomicBool::new(false),
+            has_sent_request: AtomicBool::new(false),
             last_used: AtomicU64::new(arrival),
             held: [AtomicU64::new(0), AtomicU64::new(0)],
             identity: OnceLock::new(),

@@ -15,7 +15,7 @@ use tonic::{Extensions, Status};
 
 use super::connections::network;
 use crate::limits::admission::{Share, Shares};
-use crate::metrics::PlaceMetrics;
+use crate::metrics::StreamSlotMetrics;
 
 /// The address of a client. All loopback addresses count as one, and so does an IPv6 /64 network, which a single
 /// machine commonly has to itself.
@@ -41,7 +41,7 @@ impl From<IpAddr> for ClientAddress {
 }
 
 /// Returns true if a request comes from this node's host. A remote host cannot connect from such an address.
-pub(crate) fn is_from_here(extensions: &Extensions) -> bool {
+pub(crate) fn is_from_local_host(extensions: &Extensions) -> bool {
     let ends = extensions.get::<TcpConnectInfo>();
     let ends = ends.and_then(|ends| Some((ends.remote_addr()?.ip(), ends.local_addr()?.ip())));
     ends.is_some_and(|(remote, local)| {
@@ -52,7 +52,7 @@ pub(crate) fn is_from_here(extensions: &Extensions) -> bool {
 
 /// Why no permit is available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum NoPlace {
+pub(crate) enum NoEligibleNode {
     /// The node's limit is reached.
     Node,
     /// The client's limit is reached.
@@ -64,11 +64,11 @@ pub(crate) enum NoPlace {
 pub(crate) struct Places {
     free: Arc<Semaphore>,
     clients: Shares<ClientAddress>,
-    metrics: PlaceMetrics,
+    metrics: StreamSlotMetrics,
 }
 
 impl Places {
-    pub(crate) fn new(max: usize, metrics: PlaceMetrics) -> Places {
+    pub(crate) fn new(max: usize, metrics: StreamSlotMetrics) -> Places {
         Places { free: Arc::new(Semaphore::new(max)), clients: Shares::default(), metrics }
     }
 
@@ -77,41 +77,41 @@ impl Places {
         &self,
         client: Option<ClientAddress>,
         client_max: usize,
-    ) -> Result<StreamPlace, NoPlace> {
+    ) -> Result<StreamPermit, NoEligibleNode> {
         let share = client.map(|client| self.clients.take(client, 1, client_max));
         let permit = match share {
-            Some(None) => Err(NoPlace::Client),
-            _ => self.free.clone().try_acquire_owned().map_err(|_| NoPlace::Node),
+            Some(None) => Err(NoEligibleNode::Client),
+            _ => self.free.clone().try_acquire_owned().map_err(|_| NoEligibleNode::Node),
         };
         let permit = permit.inspect_err(|_| self.metrics.refused.inc())?;
         let open = self.metrics.open.clone();
         open.inc();
-        Ok(StreamPlace { _share: share.flatten(), _permit: permit, open })
+        Ok(StreamPermit { _share: share.flatten(), _permit: permit, open })
     }
 }
 
 /// A permit, held until this is dropped.
 #[derive(Debug)]
-pub(crate) struct StreamPlace {
+pub(crate) struct StreamPermit {
     _share: Option<Share<ClientAddress>>,
     _permit: OwnedSemaphorePermit,
     open: IntGauge,
 }
 
-impl Drop for StreamPlace {
+impl Drop for StreamPermit {
     fn drop(&mut self) {
         self.open.dec();
     }
 }
 
 /// Responses streamed to one client.
-pub(crate) type AnswerStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Makes the stream hold its permit until it is dropped.
 pub(crate) fn held<T: 'static>(
     stream: impl Stream<Item = Result<T, Status>> + Send + 'static,
-    place: StreamPlace,
-) -> AnswerStream<T> {
+    place: StreamPermit,
+) -> ResponseStream<T> {
     Box::pin(stream.map(move |item| {
         let _held = &place;
         item
@@ -145,13 +145,13 @@ mod tests {
         let (greedy, other) = (Some(client("10.0.0.1")), Some(client("10.0.0.2")));
         let first = places.take(greedy, 2).unwrap();
         let _second = places.take(greedy, 2).unwrap();
-        assert_eq!(places.take(greedy, 2).unwrap_err(), NoPlace::Client);
+        assert_eq!(places.take(greedy, 2).unwrap_err(), NoEligibleNode::Client);
         let _others = (places.take(other, 2).unwrap(), places.take(None, 2).unwrap());
-        assert_eq!(places.take(other, 2).unwrap_err(), NoPlace::Node);
+        assert_eq!(places.take(other, 2).unwrap_err(), NoEligibleNode::Node);
         // A rejection due to the node's limit does not count against the client.
         drop(first);
         let _third = places.take(other, 2).unwrap();
-        assert_eq!(places.take(None, 2).unwrap_err(), NoPlace::Node);
+        assert_eq!(places.take(None, 2).unwrap_err(), NoEligibleNode::Node);
         assert_eq!((metrics.open.get(), metrics.refused.get()), (4, 3));
     }
 
@@ -161,11 +161,11 @@ mod tests {
             let mut extensions = Extensions::default();
             let [remote_addr, local_addr] = [remote, local].map(|one| Some(one.parse().unwrap()));
             extensions.insert(TcpConnectInfo { local_addr, remote_addr });
-            is_from_here(&extensions)
+            is_from_local_host(&extensions)
         };
         assert!(is_here("127.0.0.1:4", "127.0.0.1:50051"));
         assert!(is_here("[::ffff:10.0.0.1]:4", "10.0.0.1:50051"));
         assert!(!is_here("10.0.0.2:4", "10.0.0.1:50051"));
-        assert!(!is_from_here(&Extensions::default()));
+        assert!(!is_from_local_host(&Extensions::default()));
     }
 }

@@ -18,14 +18,14 @@ use prometheus::IntCounter;
 use tokio::task::AbortHandle;
 use tonic::Status;
 
-use super::bodies::{AnswerBody, trailers};
-use super::places::StreamPlace;
+use super::bodies::{MeteredResponseBody, trailers};
+use super::places::StreamPermit;
 use crate::error::Failure;
 
 /// The permit and read timeout of a response stream.
-pub(crate) struct StreamParts {
+pub(crate) struct StreamLimits {
     /// Its permit, if no handler holds one.
-    pub(crate) place: Option<StreamPlace>,
+    pub(crate) place: Option<StreamPermit>,
     /// The error with which the stream ends on timeout.
     pub(crate) ending: Failure,
     /// How long the client may leave available responses unread.
@@ -35,34 +35,34 @@ pub(crate) struct StreamParts {
 }
 
 /// A response stream that ends if its client stops reading for too long.
-pub(crate) struct ReadInTime {
+pub(crate) struct ReadTimeoutBody {
     shared: Arc<Mutex<Shared>>,
     watch: AbortHandle,
 }
 
 struct Shared {
     /// `None` after the timeout.
-    answers: Option<(AnswerBody, Option<StreamPlace>)>,
+    answers: Option<(MeteredResponseBody, Option<StreamPermit>)>,
     /// Since when a response has been waiting for the client.
     waits_since: Option<Instant>,
     /// The final status, until it was sent.
     ending: Option<Status>,
 }
 
-impl ReadInTime {
+impl ReadTimeoutBody {
     /// Watches `answers` from now on. Must be called inside a runtime.
-    pub(crate) fn new(answers: AnswerBody, parts: StreamParts) -> ReadInTime {
-        let StreamParts { place, ending, time_max, ended } = parts;
+    pub(crate) fn new(answers: MeteredResponseBody, parts: StreamLimits) -> ReadTimeoutBody {
+        let StreamLimits { place, ending, time_max, ended } = parts;
         let ending = Some(ending.into());
         let shared = Shared { answers: Some((answers, place)), waits_since: None, ending };
         let shared = Arc::new(Mutex::new(shared));
         let watch = watch(Arc::downgrade(&shared), time_max, ended);
         let watch = tokio::spawn(watch).abort_handle();
-        ReadInTime { shared, watch }
+        ReadTimeoutBody { shared, watch }
     }
 }
 
-impl Drop for ReadInTime {
+impl Drop for ReadTimeoutBody {
     fn drop(&mut self) {
         self.watch.abort();
     }
@@ -87,7 +87,7 @@ async fn watch(shared: Weak<Mutex<Shared>>, time_max: Duration, ended: IntCounte
     }
 }
 
-impl HttpBody for ReadInTime {
+impl HttpBody for ReadTimeoutBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -135,7 +135,7 @@ mod tests {
 
     const SOON: Duration = Duration::from_millis(50);
 
-    async fn next(body: &mut ReadInTime) -> Option<Frame<Bytes>> {
+    async fn next(body: &mut ReadTimeoutBody) -> Option<Frame<Bytes>> {
         let frame = std::future::poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
         frame.transpose().unwrap()
     }
@@ -147,10 +147,11 @@ mod tests {
         let (sender, receiver) = mpsc::channel(4);
         let place = caller.begin(Side::Client).unwrap();
         let sent = ReceiverStream::new(receiver).map(Ok::<Bytes, Infallible>);
-        let answers = AnswerBody::new(Body::new(axum::body::Body::from_stream(sent)), place);
+        let answers =
+            MeteredResponseBody::new(Body::new(axum::body::Body::from_stream(sent)), place);
         let (ending, ended_now) = (Failure::UnreadStream, ended.clone());
-        let parts = StreamParts { place: None, ending, time_max: SOON, ended: ended_now };
-        let mut body = ReadInTime::new(answers, parts);
+        let parts = StreamLimits { place: None, ending, time_max: SOON, ended: ended_now };
+        let mut body = ReadTimeoutBody::new(answers, parts);
         // The client polls for more, and there is nothing.
         assert!(tokio::time::timeout(4 * SOON, next(&mut body)).await.is_err());
         assert!(!sender.is_closed());

@@ -20,7 +20,7 @@ impl Window {
     /// The window of a stream that began with these extensions.
     pub(crate) fn of(extensions: &Extensions) -> Window {
         let caller = extensions.get::<Arc<Caller>>();
-        let memory = caller.map(|caller| caller.hold_anyway(Side::Client, 0));
+        let memory = caller.map(|caller| caller.hold_unchecked(Side::Client, 0));
         Window { memory, ..Window::default() }
     }
 

@@ -81,7 +81,7 @@ impl PeerRegistry {
     }
 
     /// An unknown peer that other members should be asked about now, if there is one.
-    pub(crate) fn to_ask_about(&self, now: Instant) -> Option<NodeId> {
+    pub(crate) fn next_to_look_up(&self, now: Instant) -> Option<NodeId> {
         let mut unknown_peers = self.unknown_peers.lock();
         let is_due = |(_, one): &(&NodeId, &mut UnknownPeer)| {
             let is_answered = |at: Instant| now.saturating_duration_since(at) < ASK_AGAIN;
@@ -93,7 +93,7 @@ impl PeerRegistry {
     }
 
     /// Waits for the next unknown peer. Returns immediately if one was seen before the call.
-    pub(crate) async fn somebody_new(&self) {
+    pub(crate) async fn wait_for_unknown_peer(&self) {
         self.news.notified().await;
     }
 
@@ -182,10 +182,10 @@ mod tests {
         let (registry, begin) = (PeerRegistry::default(), Instant::now());
         registry.note(NodeId(1), begin);
         registry.note(NodeId(2), begin);
-        assert_eq!(registry.to_ask_about(begin), Some(NodeId(1)));
-        assert_eq!(registry.to_ask_about(begin), Some(NodeId(2)));
-        assert_eq!(registry.to_ask_about(begin), None);
+        assert_eq!(registry.next_to_look_up(begin), Some(NodeId(1)));
+        assert_eq!(registry.next_to_look_up(begin), Some(NodeId(2)));
+        assert_eq!(registry.next_to_look_up(begin), None);
         registry.learn(entity(1));
-        assert_eq!(registry.to_ask_about(begin + ASK_AGAIN), Some(NodeId(2)));
+        assert_eq!(registry.next_to_look_up(begin + ASK_AGAIN), Some(NodeId(2)));
     }
 }

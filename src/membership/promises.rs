@@ -9,7 +9,7 @@ use ledger_types::{ClusterId, StoreId};
 
 /// A node's durable bootstrap state.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum ClusterStanding {
+pub enum BootstrapState {
     /// The node has no promise and no cluster.
     #[default]
     Alone,
@@ -19,12 +19,12 @@ pub enum ClusterStanding {
     Member(ClusterId),
 }
 
-impl ClusterStanding {
+impl BootstrapState {
     /// The genesis that is promised but not adopted.
     pub fn promise(&self) -> Option<&GenesisPromise> {
         match self {
-            ClusterStanding::Promised(promise) => Some(promise),
-            ClusterStanding::Alone | ClusterStanding::Member(_) => None,
+            BootstrapState::Promised(promise) => Some(promise),
+            BootstrapState::Alone | BootstrapState::Member(_) => None,
         }
     }
 }
@@ -40,38 +40,38 @@ pub enum PromiseWrite {
 
 /// Why a promise or adopt request is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PromiseRefusal {
+pub struct PromiseRejection {
     /// The reason for the wire protocol.
     pub reason: RefusalReason,
     /// Human-readable explanation.
     pub detail: &'static str,
 }
 
-fn refused(reason: RefusalReason, detail: &'static str) -> Result<PromiseWrite, PromiseRefusal> {
-    Err(PromiseRefusal { reason, detail })
+fn refused(reason: RefusalReason, detail: &'static str) -> Result<PromiseWrite, PromiseRejection> {
+    Err(PromiseRejection { reason, detail })
 }
 
 /// Decides whether this node promises a genesis that another one created. `seen` is a cluster that this node knows to
 /// exist.
 pub fn answer_promise(
-    standing: &ClusterStanding,
+    standing: &BootstrapState,
     (me, expect): (&Founder, usize),
     seen: Option<ClusterId>,
     promise: &GenesisPromise,
-) -> Result<PromiseWrite, PromiseRefusal> {
+) -> Result<PromiseWrite, PromiseRejection> {
     match standing {
-        ClusterStanding::Member(cluster) if *cluster == promise.cluster() => {
+        BootstrapState::Member(cluster) if *cluster == promise.cluster() => {
             return Ok(PromiseWrite::Nothing);
         }
-        ClusterStanding::Member(_) => {
+        BootstrapState::Member(_) => {
             let reason = RefusalReason::AlreadyBootstrapped;
             return refused(reason, "this node already belongs to a cluster");
         }
-        ClusterStanding::Promised(held) if held == promise => return Ok(PromiseWrite::Nothing),
-        ClusterStanding::Promised(_) => {
+        BootstrapState::Promised(held) if held == promise => return Ok(PromiseWrite::Nothing),
+        BootstrapState::Promised(_) => {
             return refused(RefusalReason::OtherPromise, "this node has promised another genesis");
         }
-        ClusterStanding::Alone => {}
+        BootstrapState::Alone => {}
     }
     let is_named = |store: StoreId| {
         let founders = promise.founders().iter();
@@ -97,18 +97,18 @@ pub fn answer_promise(
 
 /// Decides whether this node adopts a genesis that, according to its proposer, all initial members have promised.
 pub fn answer_adopt(
-    standing: &ClusterStanding,
+    standing: &BootstrapState,
     promise: &GenesisPromise,
-) -> Result<PromiseWrite, PromiseRefusal> {
+) -> Result<PromiseWrite, PromiseRejection> {
     match standing {
-        ClusterStanding::Member(cluster) if *cluster == promise.cluster() => {
+        BootstrapState::Member(cluster) if *cluster == promise.cluster() => {
             Ok(PromiseWrite::Nothing)
         }
-        ClusterStanding::Member(_) => {
+        BootstrapState::Member(_) => {
             refused(RefusalReason::AlreadyBootstrapped, "this node belongs to another cluster")
         }
-        ClusterStanding::Promised(held) if held == promise => Ok(PromiseWrite::Genesis),
-        ClusterStanding::Promised(_) | ClusterStanding::Alone => {
+        BootstrapState::Promised(held) if held == promise => Ok(PromiseWrite::Genesis),
+        BootstrapState::Promised(_) | BootstrapState::Alone => {
             refused(RefusalReason::OtherPromise, "this node has not promised that genesis")
         }
     }

@@ -20,7 +20,7 @@ pub const ROW_MEMBERSHIP: &[u8] = b"node/membership";
 /// Row that exists once an initial member has created its replica of `_system`.
 pub const ROW_FOUNDED: &[u8] = b"node/founded";
 /// Row that exists once other nodes have rejected the store permanently: a [`StoreRejection`].
-pub const ROW_TURNED_AWAY: &[u8] = b"node/turned-away";
+pub const ROW_STORE_REJECTION: &[u8] = b"node/turned-away";
 /// Row of the last known [`Voter`]s of the metadata shard.
 pub const ROW_VOTERS: &[u8] = b"node/voters";
 /// Row of the cluster's feature level, `u32`; absent at the lowest level. It makes an older build fail at startup on a
@@ -105,7 +105,10 @@ impl MembershipRow {
         let genesis = GenesisPromise::decode(reader.bytes_u32("genesis", PROMISE_BYTES_MAX)?)?;
         reader.finish()?;
         if node == NodeId(0) || check_name("node name", &name).is_err() {
-            return Err(DecodeError::Invalid { field: "membership", rule: "has an invalid node ID or name" });
+            return Err(DecodeError::Invalid {
+                field: "membership",
+                rule: "has an invalid node ID or name",
+            });
         }
         Ok(MembershipRow { node, name, genesis })
     }

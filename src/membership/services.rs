@@ -73,7 +73,7 @@ pub struct JoiningNode {
 /// Why a join request is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
-pub enum JoinRefusal {
+pub enum JoinRejection {
     #[error("this node is not the metadata leader")]
     NotLeader {
         /// The leader's address, if known.
@@ -107,9 +107,9 @@ pub type DirectoryStream =
 
 /// The metadata operations of the internal service.
 #[tonic::async_trait]
-pub trait DirectoryService: Send + Sync {
+pub trait MetadataService: Send + Sync {
     /// Registers a node, or returns the node ID that its store already has.
-    async fn join(&self, node: JoiningNode) -> Result<NodeId, JoinRefusal>;
+    async fn join(&self, node: JoiningNode) -> Result<NodeId, JoinRejection>;
     /// Streams the metadata changes after a revision in this log epoch of `_system`. Revision 0 requests the full
     /// metadata.
     async fn follow(&self, from_revision: u64, log_epoch: u64) -> Result<DirectoryStream, Failure>;
@@ -125,14 +125,14 @@ const _: () = assert!(FOUNDERS_MAX == ledger_shard::system::FOUNDERS_MAX);
 
 /// Node addresses from the genesis, which are enough to reach the initial members before the metadata is loaded.
 #[derive(Clone, Debug)]
-pub struct FounderBook {
+pub struct GenesisAddressBook {
     genesis: GenesisPromise,
 }
 
-impl FounderBook {
+impl GenesisAddressBook {
     /// Creates an address book of the initial members in the genesis.
-    pub fn new(genesis: &GenesisPromise) -> FounderBook {
-        FounderBook { genesis: genesis.clone() }
+    pub fn new(genesis: &GenesisPromise) -> GenesisAddressBook {
+        GenesisAddressBook { genesis: genesis.clone() }
     }
 
     fn founder(&self, node: NodeId) -> Option<&Founder> {
@@ -141,7 +141,7 @@ impl FounderBook {
     }
 }
 
-impl AddressBook for FounderBook {
+impl AddressBook for GenesisAddressBook {
     fn address(&self, node: NodeId) -> Option<String> {
         self.founder(node).map(|founder| founder.address.clone())
     }
@@ -176,7 +176,7 @@ mod tests {
     fn initial_members_get_node_ids_by_position() {
         let founders = vec![founder("a", 9), founder("b", 3)];
         let genesis = GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, founders);
-        let book = FounderBook::new(&genesis.expect("valid"));
+        let book = GenesisAddressBook::new(&genesis.expect("valid"));
         assert_eq!(book.address(NodeId(1)).as_deref(), Some("a.example:50051"));
         assert_eq!(book.membership(NodeId(2)), Membership::Member(StoreId([3; 16])));
         assert_eq!(book.public_key(NodeId(2)), Some([3; 32]));

@@ -19,16 +19,16 @@ use super::disks::PeerDisks;
 use super::metrics::PeerMetrics;
 use super::peer_registry::PeerRegistry;
 use super::promises::{
-    ClusterStanding, PromiseRefusal, PromiseWrite, answer_adopt, answer_promise,
+    BootstrapState, PromiseRejection, PromiseWrite, answer_adopt, answer_promise,
 };
 use super::proof::{Challenges, Credentials};
 use super::record::{
     MembershipRow, NodeRows, ROW_ABANDONED, ROW_ADDRESSES, ROW_FEATURE_LEVEL, ROW_FOUNDED,
-    ROW_MEMBERSHIP, ROW_PROMISE, ROW_REGISTRATION, ROW_TURNED_AWAY, ROW_VOTERS, Registration,
+    ROW_MEMBERSHIP, ROW_PROMISE, ROW_REGISTRATION, ROW_STORE_REJECTION, ROW_VOTERS, Registration,
     SeenBoots, StateError, StoreRejection, Voter, decode_addresses, decode_voters,
     encode_addresses, read_row,
 };
-use super::services::{AddressBook, DirectoryService, FrameSink};
+use super::services::{AddressBook, FrameSink, MetadataService};
 
 mod authentication;
 mod introductions;
@@ -43,7 +43,7 @@ pub(crate) use introductions::OpenStream;
 use live::LiveStores;
 pub(crate) use live::gone_after;
 use rejections::Rejections;
-pub(crate) use rejections::{doubt_time_max, is_majority};
+pub(crate) use rejections::{is_majority, still_alive_timeout};
 
 /// What a node knows about itself before it joins a cluster.
 #[derive(Clone, Debug)]
@@ -87,13 +87,13 @@ pub struct PeerServices {
     /// Looks up the nodes of the cluster.
     pub book: Arc<dyn AddressBook>,
     /// Serves the cluster metadata.
-    pub directory: Arc<dyn DirectoryService>,
+    pub directory: Arc<dyn MetadataService>,
 }
 
 /// The state that the lock protects.
 #[derive(Default)]
-struct StandingState {
-    standing: ClusterStanding,
+struct MembershipState {
+    standing: BootstrapState,
     membership: Option<MembershipRow>,
     is_founding_done: bool,
     seen_cluster: Option<ClusterId>,
@@ -116,7 +116,7 @@ pub struct PeerState {
     /// The voters that reject this node.
     rejections: Mutex<Rejections>,
     challenges: Challenges,
-    inner: Mutex<StandingState>,
+    inner: Mutex<MembershipState>,
     changes: watch::Sender<u64>,
     fault: watch::Sender<Option<StateError>>,
     closed: watch::Sender<bool>,
@@ -139,13 +139,13 @@ impl PeerState {
     /// rejected the store permanently.
     pub fn open(rows: Arc<dyn NodeRows>, local: LocalNode) -> Result<Arc<PeerState>, StateError> {
         assert!(local.bootstrap_expect >= 1, "configuration requires at least one initial member");
-        let inner = StandingState {
+        let inner = MembershipState {
             membership: read_row(&*rows, ROW_MEMBERSHIP, "membership", MembershipRow::decode)?,
             is_founding_done: rows.meta(ROW_FOUNDED)?.is_some(),
             voters: read_row(&*rows, ROW_VOTERS, "voters", decode_voters)?.unwrap_or_default(),
             abandoned: read_row(&*rows, ROW_ABANDONED, "abandoned", GenesisPromise::decode)?,
             registration: read_row(&*rows, ROW_REGISTRATION, "registration", Registration::decode)?,
-            ..StandingState::default()
+            ..MembershipState::default()
         };
         let state = PeerState {
             rows,
@@ -171,7 +171,8 @@ impl PeerState {
     }
 
     fn recover(&self) -> Result<(), StateError> {
-        let row = read_row(&*self.rows, ROW_TURNED_AWAY, "store rejection", StoreRejection::decode)?;
+        let row =
+            read_row(&*self.rows, ROW_STORE_REJECTION, "store rejection", StoreRejection::decode)?;
         if let Some(turned_away) = row {
             return Err(turned_away.into());
         }
@@ -184,7 +185,7 @@ impl PeerState {
             }
             let cluster = membership.genesis.cluster();
             self.rows.join_cluster(cluster)?;
-            inner.standing = ClusterStanding::Member(cluster);
+            inner.standing = BootstrapState::Member(cluster);
             return Ok(());
         }
         if let Some(cluster) = self.rows.cluster()? {
@@ -194,7 +195,7 @@ impl PeerState {
             if bytes.is_empty() { Ok(None) } else { GenesisPromise::decode(bytes).map(Some) }
         };
         if let Some(promise) = read_row(&*self.rows, ROW_PROMISE, "promise", decode)?.flatten() {
-            inner.standing = ClusterStanding::Promised(promise);
+            inner.standing = BootstrapState::Promised(promise);
         }
         Ok(())
     }
@@ -225,7 +226,7 @@ impl PeerState {
     }
 
     /// The node's current bootstrap state.
-    pub fn standing(&self) -> ClusterStanding {
+    pub fn standing(&self) -> BootstrapState {
         self.inner.lock().standing.clone()
     }
 
@@ -307,7 +308,7 @@ impl PeerState {
     pub fn propose(&self, promise: &GenesisPromise) -> Result<(), StateError> {
         assert!(promise.proposer().store == self.local.store, "only the proposer makes a genesis");
         let mut inner = self.inner.lock();
-        if inner.standing != ClusterStanding::Alone {
+        if inner.standing != BootstrapState::Alone {
             return Err(StateError::Superseded);
         }
         self.store_promise(&mut inner, promise)
@@ -320,7 +321,7 @@ impl PeerState {
             return Err(StateError::Superseded);
         }
         self.put(ROW_PROMISE, &[])?;
-        inner.standing = ClusterStanding::Alone;
+        inner.standing = BootstrapState::Alone;
         self.changed();
         Ok(())
     }
@@ -341,7 +342,7 @@ impl PeerState {
     pub fn take_promise(
         &self,
         promise: &GenesisPromise,
-    ) -> Result<Result<(), PromiseRefusal>, StateError> {
+    ) -> Result<Result<(), PromiseRejection>, StateError> {
         let mut inner = self.inner.lock();
         let expect = self.local.bootstrap_expect as usize;
         let me = self.local.founder();
@@ -361,10 +362,10 @@ impl PeerState {
     pub fn adopt(
         &self,
         promise: &GenesisPromise,
-    ) -> Result<Result<(), PromiseRefusal>, StateError> {
+    ) -> Result<Result<(), PromiseRejection>, StateError> {
         let mut inner = self.inner.lock();
-        let is_free = inner.standing == ClusterStanding::Alone;
-        let held = inner.abandoned.clone().filter(|_| is_free).map(ClusterStanding::Promised);
+        let is_free = inner.standing == BootstrapState::Alone;
+        let held = inner.abandoned.clone().filter(|_| is_free).map(BootstrapState::Promised);
         match answer_adopt(held.as_ref().unwrap_or(&inner.standing), promise) {
             Ok(PromiseWrite::Nothing) => Ok(Ok(())),
             Ok(PromiseWrite::Genesis) => {
@@ -381,15 +382,13 @@ impl PeerState {
     pub fn join(&self, node: NodeId, genesis: GenesisPromise) -> Result<(), StateError> {
         let mut inner = self.inner.lock();
         match &inner.standing {
-            ClusterStanding::Alone => self.store_membership(&mut inner, node, genesis),
-            ClusterStanding::Promised(_) | ClusterStanding::Member(_) => {
-                Err(StateError::Superseded)
-            }
+            BootstrapState::Alone => self.store_membership(&mut inner, node, genesis),
+            BootstrapState::Promised(_) | BootstrapState::Member(_) => Err(StateError::Superseded),
         }
     }
 
     /// Records that this initial member has created its replica of `_system`, so that it never does so again.
-    pub fn finish_founding(&self) -> Result<(), StateError> {
+    pub fn finish_bootstrap(&self) -> Result<(), StateError> {
         let mut inner = self.inner.lock();
         self.put(ROW_FOUNDED, &[1])?;
         inner.is_founding_done = true;
@@ -410,25 +409,25 @@ impl PeerState {
     /// Records that the store must not be used again, and stops the node.
     fn leave(&self, turned_away: StoreRejection) {
         // If the write failed, the node is stopping already.
-        if self.put(ROW_TURNED_AWAY, &turned_away.encode()).is_ok() {
-            self.break_down(&turned_away.into());
+        if self.put(ROW_STORE_REJECTION, &turned_away.encode()).is_ok() {
+            self.record_fatal_error(&turned_away.into());
         }
     }
 
     fn store_promise(
         &self,
-        inner: &mut StandingState,
+        inner: &mut MembershipState,
         promise: &GenesisPromise,
     ) -> Result<(), StateError> {
         self.put(ROW_PROMISE, &promise.encode())?;
-        inner.standing = ClusterStanding::Promised(promise.clone());
+        inner.standing = BootstrapState::Promised(promise.clone());
         self.changed();
         Ok(())
     }
 
     fn store_membership(
         &self,
-        inner: &mut StandingState,
+        inner: &mut MembershipState,
         node: NodeId,
         genesis: GenesisPromise,
     ) -> Result<(), StateError> {
@@ -436,19 +435,19 @@ impl PeerState {
         let membership = MembershipRow { node, name: self.local.name.clone(), genesis };
         self.put(ROW_MEMBERSHIP, &membership.encode())?;
         let joined = self.rows.join_cluster(cluster).map_err(StateError::from);
-        joined.inspect_err(|error| self.break_down(error))?;
+        joined.inspect_err(|error| self.record_fatal_error(error))?;
         inner.membership = Some(membership);
-        inner.standing = ClusterStanding::Member(cluster);
+        inner.standing = BootstrapState::Member(cluster);
         self.changed();
         Ok(())
     }
 
     fn put(&self, row: &[u8], value: &[u8]) -> Result<(), StateError> {
         let written = self.rows.put_meta(row, value).map_err(StateError::from);
-        written.inspect_err(|error| self.break_down(error))
+        written.inspect_err(|error| self.record_fatal_error(error))
     }
 
-    fn break_down(&self, error: &StateError) {
+    fn record_fatal_error(&self, error: &StateError) {
         tracing::error!(%error, "fatal membership error; shutting down");
         // Keep the first reason; later ones may follow from it.
         self.fault.send_if_modified(|fault| {
@@ -500,7 +499,7 @@ pub struct NodeMembership {
     /// The cluster's genesis.
     pub genesis: GenesisPromise,
     /// The genesis, if this node is an initial member that has not created its replica of `_system` yet. Cleared by
-    /// [`super::PeerState::finish_founding`].
+    /// [`super::PeerState::finish_bootstrap`].
     pub founding: Option<GenesisPromise>,
 }
 
@@ -515,7 +514,7 @@ impl PeerState {
     /// Stores the cluster's feature level. Stops the node if its build does not support it.
     pub(crate) fn remember_feature_level(&self, level: u32) -> Result<(), StateError> {
         self.put(ROW_FEATURE_LEVEL, &level.to_be_bytes())?;
-        self.check_knows(level).inspect_err(|error| self.break_down(error))
+        self.check_knows(level).inspect_err(|error| self.record_fatal_error(error))
     }
 
     /// Errors if this build does not support the cluster's feature level.

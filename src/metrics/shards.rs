@@ -221,7 +221,11 @@ fn read_state_machine(set: &MetricSet, driver: &MetricsReading) {
 }
 
 fn read_snapshots(set: &MetricSet, driver: &MetricsReading) {
-    set.read_counter("ledger_snapshots_cut_total", "Raft snapshots created.", driver.snapshots_created);
+    set.read_counter(
+        "ledger_snapshots_cut_total",
+        "Raft snapshots created.",
+        driver.snapshots_created,
+    );
     set.read_counter(
         "ledger_snapshots_cut_failed_total",
         "Failed attempts to create a Raft snapshot.",

@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tracing::{info, warn};
 
 use super::NodeError;
-use crate::cluster::directory::DirectoryCache;
+use crate::cluster::directory::MetadataCache;
 use crate::config::Config;
 use crate::context::NodeContext;
 use crate::lifecycle::tasks::keep_running;
@@ -116,7 +116,7 @@ pub(super) fn follow_access(
 }
 
 async fn follow_roles(
-    directory: Arc<DirectoryCache>,
+    directory: Arc<MetadataCache>,
     store: Arc<Store>,
     clock: Arc<dyn Clock>,
     connections: Arc<Connections>,
@@ -136,7 +136,7 @@ async fn follow_roles(
                 warn!(%error, "failed to persist the authorization mode");
             }
             let before = (earlier.as_ref(), earlier_s);
-            connections.revoke(|identity| now.has_less(identity, now_s, before));
+            connections.revoke(|identity| now.has_lost_grant(identity, now_s, before));
             (earlier, earlier_s) = (now, now_s);
         }
         let next_end = earlier.next_end_s(now_s).map_or(PAUSE_MAX, |end_s| {

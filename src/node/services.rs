@@ -25,9 +25,11 @@ use super::clients::was_closed;
 use super::tasks::{follow_cluster, run_services};
 use crate::background::disk_guard::DiskGauge;
 use crate::background::eligibility::Eligibility;
-use crate::background::expiry::{Expiry, ExpiryBook};
+use crate::background::expiry::{Expiry, ExpiryTracker};
 use crate::cluster::bootstrap::BootstrapError;
-use crate::cluster::directory::{DirectoryCache, LocalDirectory, LocalSource, NodeBook};
+use crate::cluster::directory::{
+    LocalMetadataService, LocalSource, MetadataAddressBook, MetadataCache,
+};
 use crate::cluster::planner::ClusterPlanner;
 use crate::cluster::planner::reporter::Reporter;
 use crate::cluster::reconciler::Reconciler;
@@ -38,7 +40,8 @@ use crate::lifecycle::log_output;
 use crate::lifecycle::tasks::keep_running;
 use crate::limits::admission::Admission;
 use crate::membership::{
-    AddressBook, FounderBook, FrameSink, GenesisPromise, NodeMembership, PeerServices, PeerState,
+    AddressBook, FrameSink, GenesisAddressBook, GenesisPromise, NodeMembership, PeerServices,
+    PeerState,
 };
 use crate::metrics::RequestMetrics;
 use crate::shards::block_feed::{BlockFeed, RecentBlocks};
@@ -65,7 +68,7 @@ pub(super) struct BlockFollowers {
     pub(super) feed: Arc<BlockFeed>,
     pub(super) changes: Arc<Changes>,
     pub(super) recent: Arc<RecentBlocks>,
-    pub(super) expiry: Arc<ExpiryBook>,
+    pub(super) expiry: Arc<ExpiryTracker>,
 }
 
 impl BlockListener for BlockFollowers {
@@ -116,17 +119,20 @@ impl NodeParts {
         let identity = &established.identity;
         if let Some(genesis) = &established.founding {
             found(store, genesis, identity.node)?;
-            peers.finish_founding().map_err(BootstrapError::from)?;
+            peers.finish_bootstrap().map_err(BootstrapError::from)?;
         }
         let boot = boot::load(store, identity.node)?;
-        report_left_alone(&boot);
+        log_unstarted_shards(&boot);
         let proofs = Arc::new(ForwardingProofs::new(identity, self.key.clone()));
         let pass = MemberPass::new(proofs.clone(), peers.clocks().clone());
-        let directory = DirectoryCache::new(has_directory(&boot.records));
+        let directory = MetadataCache::new(has_directory(&boot.records));
         let directory = Arc::new(self.with_access(directory, established, &pass)?);
-        let founders = FounderBook::new(&established.genesis);
-        let book: Arc<dyn AddressBook> =
-            Arc::new(NodeBook::new(directory.clone(), founders, peers.registry().clone()));
+        let founders = GenesisAddressBook::new(&established.genesis);
+        let book: Arc<dyn AddressBook> = Arc::new(MetadataAddressBook::new(
+            directory.clone(),
+            founders,
+            peers.registry().clone(),
+        ));
         let transport = Transport::new(peers, book.clone(), TransportLimits::default());
         let fetcher = Fetcher::new(
             Requester::from(identity),
@@ -165,7 +171,8 @@ impl NodeParts {
         let snapshots = snapshot_server(config, identity.cluster, shards, book.clone());
         let (reader, feed) = (access.reader.clone(), followers.feed.clone());
         let source = LocalSource { shards: shards.clone(), reader, feed };
-        let service = LocalDirectory::new(access.directory.clone(), source.clone(), peers.clone());
+        let service =
+            LocalMetadataService::new(access.directory.clone(), source.clone(), peers.clone());
         peers.serve(PeerServices { sink, book, directory: Arc::new(service) });
         if established.founding.is_some() && identity.node == NodeId(1) {
             // The first initial member starts last, and is the preferred leader.
@@ -183,10 +190,10 @@ impl NodeParts {
     /// Initializes the metadata cache with the last known authorization mode.
     fn with_access(
         &self,
-        directory: DirectoryCache,
+        directory: MetadataCache,
         established: &NodeMembership,
         pass: &MemberPass,
-    ) -> Result<DirectoryCache, NodeError> {
+    ) -> Result<MetadataCache, NodeError> {
         let is_founding = established.founding.is_some();
         // A joining node does not know the mode yet, so it fails closed.
         let is_closed = was_closed(&self.store)?.unwrap_or(!is_founding);
@@ -282,12 +289,9 @@ fn end_process() -> Fatal {
 }
 
 /// Logs which shards on disk are not started.
-fn report_left_alone(boot: &Boot) {
+fn log_unstarted_shards(boot: &Boot) {
     for orphan in &boot.orphans {
-        warn!(
-            shard = orphan.0,
-            "ignoring shard on disk that has no replica on this node"
-        );
+        warn!(shard = orphan.0, "ignoring shard on disk that has no replica on this node");
     }
     for removed in &boot.removed {
         info!(

@@ -65,7 +65,7 @@ pub(crate) struct Call {
     pub forwarder: Option<NodeId>,
     /// The request headers. Some are passed on when forwarding.
     pub(super) metadata: Arc<MetadataMap>,
-    pub(super) answer_limit: AnswerLimit,
+    pub(super) answer_limit: ResponseLimit,
     /// The permission that the sender needs on the requested vaults; `None` if no check is needed.
     permit: Option<Permit>,
     /// True if the sender is subject to authorization, because it is enabled.
@@ -120,7 +120,7 @@ impl Call {
             deadline,
             is_forwarded,
             forwarder,
-            answer_limit: AnswerLimit::of(&metadata)?,
+            answer_limit: ResponseLimit::of(&metadata)?,
             metadata: Arc::new(metadata),
             permit,
             is_checked,
@@ -192,7 +192,7 @@ impl Call {
         let max = self.answer_limit.0;
         match answer.encoded_len() <= max {
             true => Ok(answer),
-            false => Err(Failure::BeyondClient { max: max as u64 }),
+            false => Err(Failure::ClientLimitExceeded { max: max as u64 }),
         }
     }
 
@@ -345,10 +345,10 @@ impl Call {
             Ok(Route::Local { shard, owner_epoch }) => {
                 let quarantine = &context.signing.quarantine;
                 if quarantine.is_used.load(Ordering::Relaxed) && quarantine.holds(vault) {
-                    return self.besides_quarantine(request, shard);
+                    return self.route_quarantined(request, shard);
                 }
                 if reach == Reach::Leader && !context.shards.leads(shard) {
-                    self.learn_here(shard);
+                    self.update_leader_hint(shard);
                     return Err(Failure::NotLeader { shard, leader: None });
                 }
                 if reach == Reach::AnyReplica && !context.shards.is_readable(shard) {
@@ -489,7 +489,8 @@ impl Deadline {
             return Ok(Deadline(now + Duration::from_millis(DEADLINE_MS_DEFAULT)));
         };
         let parsed = value.to_str().ok().and_then(parse_timeout);
-        let timeout = parsed.ok_or_else(|| Failure::field(GRPC_TIMEOUT, "grpc-timeout is not a valid timeout"))?;
+        let timeout = parsed
+            .ok_or_else(|| Failure::field(GRPC_TIMEOUT, "grpc-timeout is not a valid timeout"))?;
         Deadline::after(now, timeout)
     }
 
@@ -560,17 +561,19 @@ pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
 
 /// The maximum response size that a client accepts, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct AnswerLimit(pub(super) usize);
+pub(crate) struct ResponseLimit(pub(super) usize);
 
-impl AnswerLimit {
+impl ResponseLimit {
     /// Reads the limit from the request metadata. Every client accepts the default, so a smaller value is raised to it.
-    pub(crate) fn of(metadata: &MetadataMap) -> Result<AnswerLimit, Failure> {
+    pub(crate) fn of(metadata: &MetadataMap) -> Result<ResponseLimit, Failure> {
         let Some(value) = metadata.get(ANSWER_BYTES) else {
-            return Ok(AnswerLimit(ANSWER_BYTES_DEFAULT));
+            return Ok(ResponseLimit(ANSWER_BYTES_DEFAULT));
         };
         let named = value.to_str().ok().and_then(|text| text.parse::<usize>().ok());
-        let named = named.ok_or_else(|| Failure::field(ANSWER_BYTES, "x-ledger-answer-bytes-max must be a number of bytes"))?;
-        Ok(AnswerLimit(named.clamp(ANSWER_BYTES_DEFAULT, ANSWER_BYTES_MAX)))
+        let named = named.ok_or_else(|| {
+            Failure::field(ANSWER_BYTES, "x-ledger-answer-bytes-max must be a number of bytes")
+        })?;
+        Ok(ResponseLimit(named.clamp(ANSWER_BYTES_DEFAULT, ANSWER_BYTES_MAX)))
     }
 
     /// Maximum page size for this client: its response size limit minus the page overhead.
@@ -649,13 +652,13 @@ mod tests {
         let taken = |text: &str| {
             let mut metadata = MetadataMap::new();
             metadata.insert(ANSWER_BYTES, text.parse().expect("plain text"));
-            AnswerLimit::of(&metadata).map(|limit| limit.0)
+            ResponseLimit::of(&metadata).map(|limit| limit.0)
         };
         assert_eq!(taken("1").unwrap(), ANSWER_BYTES_DEFAULT);
         assert_eq!(taken("5000000").unwrap(), 5_000_000);
         assert_eq!(taken("99999999999").unwrap(), ANSWER_BYTES_MAX);
         assert!(matches!(taken("much"), Err(Failure::Field { .. })));
-        assert_eq!(AnswerLimit::of(&MetadataMap::new()).unwrap().0, ANSWER_BYTES_DEFAULT);
+        assert_eq!(ResponseLimit::of(&MetadataMap::new()).unwrap().0, ANSWER_BYTES_DEFAULT);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use tonic::metadata::{AsciiMetadataValue, KeyAndValueRef, MetadataMap};
 use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_types::StatusExt as _;
 
-use super::call::{AnswerLimit, Call, FORWARDED, GRPC_TIMEOUT, Place, RemoteNode};
+use super::call::{Call, FORWARDED, GRPC_TIMEOUT, Place, RemoteNode, ResponseLimit};
 use super::permit::CHECKED;
 use crate::context::NodeContext;
 use crate::error::{ANSWER_BYTES, ERROR_DOMAIN, Failure, reported_leader};
@@ -29,7 +29,7 @@ use crate::transport::forwarding_proof::FORWARDED_BY;
 /// Maximum size of another node's response, in bytes: a page with its framing, keys and tokens.
 const ANSWER_BYTES_MAX: usize = 4 * PAGE_BYTES_MAX;
 /// Hop-by-hop headers, which apply to one connection or its encoding.
-const OF_THE_CONNECTION: [&str; 12] = [
+const HOP_BY_HOP_HEADERS: [&str; 12] = [
     "accept-encoding",
     "connection",
     "content-length",
@@ -150,7 +150,7 @@ impl Call {
 
     /// Routes a request for a locally quarantined vault to the leader. If this node is the leader, the request fails
     /// until leadership has moved.
-    pub(super) fn besides_quarantine(
+    pub(super) fn route_quarantined(
         &self,
         request: &RouteRequest,
         shard: ShardId,
@@ -161,7 +161,7 @@ impl Call {
         if request.reach == Reach::AnyReplica {
             return Err(Failure::VaultUnavailable(request.vault));
         }
-        self.learn_here(shard);
+        self.update_leader_hint(shard);
         Err(Failure::NotLeader { shard, leader: None })
     }
 
@@ -192,12 +192,12 @@ impl Call {
             | RouteError::UnknownShard { .. }
             | RouteError::UnknownNode { .. } => Failure::not_ready(error.to_string()),
             RouteError::NoLeader { shard } => {
-                self.learn_here(shard);
+                self.update_leader_hint(shard);
                 Failure::NotLeader { shard, leader: None }
             }
             RouteError::NoReplica { shard } => Failure::NotLeader { shard, leader: None },
             RouteError::NotLeader { shard, leader } => {
-                self.learn_here(shard);
+                self.update_leader_hint(shard);
                 self.not_leader(shard, leader)
             }
         }
@@ -211,7 +211,7 @@ impl Call {
 
     /// Updates the leader hints from this node's own replica, which learns of changes a little earlier. A hibernated or
     /// quiesced replica is woken, so that it takes part in electing a leader.
-    pub(crate) fn learn_here(&self, shard: ShardId) {
+    pub(crate) fn update_leader_hint(&self, shard: ShardId) {
         let shards = &self.context.shards;
         if let Some((role, term, leader)) = shards.leader(shard) {
             shards.wake(shard);
@@ -226,7 +226,7 @@ impl Call {
     pub(crate) fn refused(&self, shard: ShardId, refusal: Refusal) -> Failure {
         match refusal {
             Refusal::NotLeader(leader) => {
-                self.learn_here(shard);
+                self.update_leader_hint(shard);
                 let leader = leader.filter(|node| *node != self.local());
                 let address = |node| Some(Target { node, address: self.address(node)? });
                 Failure::NotLeader { shard, leader: leader.and_then(address) }
@@ -234,7 +234,7 @@ impl Call {
             Refusal::NoReplica => Failure::NotLeader { shard, leader: None },
             Refusal::Expired => Failure::Deadline,
             Refusal::Busy => Failure::Overloaded,
-            Refusal::DiskFull => Failure::NoRoom { shard },
+            Refusal::DiskFull => Failure::ShardDiskFull { shard },
             Refusal::Malformed => Failure::Malformed,
             Refusal::FeatureLevelTooLow => Failure::FeatureLevelTooLow,
             Refusal::OutcomeUnknown => Failure::OutcomeUnknown,
@@ -248,7 +248,9 @@ pub(crate) fn relayed<A>(answers: Streaming<A>) -> impl Stream<Item = Result<A, 
     answers.map(|answer| {
         answer.map_err(|status| match status.get_details_error_info() {
             Some(_) => status,
-            None => Failure::not_ready("lost the connection to the node that serves the stream").into(),
+            None => {
+                Failure::not_ready("lost the connection to the node that serves the stream").into()
+            }
         })
     })
 }
@@ -264,11 +266,11 @@ pub(crate) fn leaderless_shards(context: &NodeContext) -> usize {
 fn with_metadata<Q>(
     message: Q,
     metadata: &MetadataMap,
-    answer_limit: AnswerLimit,
+    answer_limit: ResponseLimit,
     remaining: Duration,
 ) -> Request<Q> {
     let is_kept = |name: &str| {
-        !OF_THE_CONNECTION.contains(&name)
+        !HOP_BY_HOP_HEADERS.contains(&name)
             && !OURS.iter().any(|start| name.starts_with(start))
             && name != ANSWER_BYTES
     };
@@ -349,7 +351,7 @@ mod tests {
         }
         metadata.append("x-request-id", AsciiMetadataValue::from_static("8"));
         metadata.insert_bin("baggage-bin", BinaryMetadataValue::from_bytes(b"\x00\xff"));
-        let limit = AnswerLimit::of(&metadata).unwrap();
+        let limit = ResponseLimit::of(&metadata).unwrap();
         let request = with_metadata((), &metadata, limit, Duration::from_secs(5));
         let sent = request.metadata();
         let mut names: Vec<&str> = sent
@@ -374,7 +376,7 @@ mod tests {
         assert_eq!(sent.get_all("x-request-id").iter().count(), 2);
         assert_eq!(sent.get("ledger-forwarded").and_then(|one| one.to_str().ok()), Some("1"));
         assert_eq!(sent.get("grpc-timeout").and_then(|one| one.to_str().ok()), Some("5000000u"));
-        let again = AnswerLimit::of(sent).unwrap();
+        let again = ResponseLimit::of(sent).unwrap();
         assert_eq!((limit.0, again.0), (9_000_000, 9_000_000));
         assert_eq!(sent.get(CLIENT_SECRET), metadata.get(CLIENT_SECRET));
     }
@@ -383,7 +385,7 @@ mod tests {
     fn forwarding_adds_only_its_own_headers() {
         let mut metadata = MetadataMap::new();
         metadata.insert("user-agent", AsciiMetadataValue::from_static("somebody/1"));
-        let limit = AnswerLimit::of(&metadata).unwrap();
+        let limit = ResponseLimit::of(&metadata).unwrap();
         let request = with_metadata((), &metadata, limit, Duration::from_secs(5));
         let sent = request.metadata();
         assert!(sent.contains_key(FORWARDED) && sent.contains_key(GRPC_TIMEOUT));

@@ -150,7 +150,9 @@ pub(super) fn permit_of(
     let is_own = || extensions.get::<Arc<Caller>>().is_none();
     match permit.is_some() || is_member(context, metadata) || is_own() {
         true => Ok(permit),
-        false => Err(Failure::not_ready("authorization was enabled while the request was in progress")),
+        false => {
+            Err(Failure::not_ready("authorization was enabled while the request was in progress"))
+        }
     }
 }
 

@@ -102,7 +102,7 @@ impl Call {
                 Ok(ReadPlace::Here(owner, row)) => {
                     self.context.shards.count_read(owner.shard);
                     let answer = match past.is_some_and(|height| height < row.height) {
-                        true => self.run_past_read(vault, || local(&row, &message)).await,
+                        true => self.run_historical_read(vault, || local(&row, &message)).await,
                         false => local(&row, &message),
                     };
                     let answer = answer.and_then(|answer| self.fitting(answer));
@@ -202,7 +202,7 @@ impl Call {
 
     /// Runs a read of an earlier height with a permit of the vault's namespace, and charges the time to the namespace.
     /// This node counts it, even if the request was forwarded.
-    pub(crate) async fn run_past_read<T>(
+    pub(crate) async fn run_historical_read<T>(
         &self,
         vault: VaultRef,
         work: impl FnOnce() -> Result<T, Failure>,

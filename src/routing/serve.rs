@@ -21,16 +21,16 @@ use crate::error::Failure;
 /// Maximum routes tried per request. During a leadership change, several nodes in turn may reject it.
 const ROUTES_MAX: u32 = 8;
 /// Backoff before the third attempt. Doubles with each further one.
-const ROUTE_PAUSE: Duration = Duration::from_millis(10);
+const ROUTE_BACKOFF: Duration = Duration::from_millis(10);
 /// No further route is tried after this time, which leaves the client time to try another node.
-const ROUTING_TIME_MAX: Duration = Duration::from_secs(1);
+const ROUTING_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request waits in total for vaults that are moving.
 const MOVING_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Initial backoff before retrying the new owner, which adopts the vault with its next entry. Doubles up to
-/// [`ADOPTION_PAUSE_MAX`], because the owner may have no leader.
-const ADOPTION_PAUSE: Duration = Duration::from_millis(2);
+/// [`ADOPTION_BACKOFF_MAX`], because the owner may have no leader.
+const ADOPTION_BACKOFF: Duration = Duration::from_millis(2);
 /// Maximum backoff while waiting for adoption.
-const ADOPTION_PAUSE_MAX: Duration = Duration::from_millis(128);
+const ADOPTION_BACKOFF_MAX: Duration = Duration::from_millis(128);
 /// How long a request waits for this node's copy of the metadata to catch up.
 const DIRECTORY_WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -87,14 +87,14 @@ impl Call {
         // The node that forwarded the request knows other nodes to try.
         let routes_max = if self.is_forwarded { 2 } else { ROUTES_MAX };
         let is_over =
-            attempts.before + 1 >= routes_max || attempts.begun.elapsed() >= ROUTING_TIME_MAX;
+            attempts.before + 1 >= routes_max || attempts.begun.elapsed() >= ROUTING_TIMEOUT;
         if !failure.is_stale_route() || is_over {
             return Err(failure);
         }
         if matches!(failure, Failure::WrongShard { .. }) {
             self.refresh(vault).await?;
         } else if attempts.before > 0 {
-            let pause = ROUTE_PAUSE * 2_u32.pow(attempts.before - 1);
+            let pause = ROUTE_BACKOFF * 2_u32.pow(attempts.before - 1);
             tokio::time::sleep(pause.min(remaining)).await;
         }
         attempts.before += 1;
@@ -125,7 +125,7 @@ impl Call {
         if tokio::time::timeout(time_max, known).await.is_err() {
             return false;
         }
-        tokio::time::sleep(adoption_pause(attempts.waits)).await;
+        tokio::time::sleep(adoption_backoff(attempts.waits)).await;
         attempts.waits += 1;
         true
     }
@@ -160,13 +160,15 @@ impl Call {
             Ok(response) => response.into_inner(),
             Err(status) => {
                 self.context.leaders.suspect(remote.shard, remote.leader.node);
-                let what = format!("failed to look up the vault in the metadata: {}", status.message());
+                let what =
+                    format!("failed to look up the vault in the metadata: {}", status.message());
                 return Err(Failure::NotReady { what });
             }
         };
         if let Some(entry) = response.entry.filter(|entry| !entry.deleted) {
-            let entity = VaultEntity::decode(&entry.value)
-                .map_err(|_| Failure::Internal("failed to decode the vault metadata returned by another node"))?;
+            let entity = VaultEntity::decode(&entry.value).map_err(|_| {
+                Failure::Internal("failed to decode the vault metadata returned by another node")
+            })?;
             self.context.directory.copy.correct_vault(response.revision, entity);
         }
         Ok(response.revision)
@@ -187,8 +189,8 @@ impl Call {
 }
 
 /// Returns the backoff after `waits` earlier waits.
-fn adoption_pause(waits: u32) -> Duration {
-    ADOPTION_PAUSE.saturating_mul(2_u32.saturating_pow(waits)).min(ADOPTION_PAUSE_MAX)
+fn adoption_backoff(waits: u32) -> Duration {
+    ADOPTION_BACKOFF.saturating_mul(2_u32.saturating_pow(waits)).min(ADOPTION_BACKOFF_MAX)
 }
 
 #[cfg(test)]
@@ -197,13 +199,13 @@ mod tests {
 
     #[test]
     fn adoption_backoff_bounds_retries() {
-        assert_eq!(adoption_pause(0), ADOPTION_PAUSE);
+        assert_eq!(adoption_backoff(0), ADOPTION_BACKOFF);
         let mut waited = Duration::ZERO;
         let attempts = (0..).take_while(|waits| {
-            waited += adoption_pause(*waits);
+            waited += adoption_backoff(*waits);
             waited < MOVING_WAIT_MAX
         });
         assert!(attempts.count() < 25);
-        assert_eq!(adoption_pause(u32::MAX), ADOPTION_PAUSE_MAX);
+        assert_eq!(adoption_backoff(u32::MAX), ADOPTION_BACKOFF_MAX);
     }
 }

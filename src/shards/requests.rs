@@ -13,7 +13,7 @@ use ledger_types::{ShardId, VaultRef};
 use tokio::sync::oneshot;
 
 /// Timeout for the node's own proposals.
-const OWN_COMMAND_TIME_MAX: Duration = Duration::from_secs(5);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Submits a request with a callback, and waits for its result. `None` if the callback was dropped.
 async fn result_of<T: Send + 'static>(submit: impl FnOnce(Box<dyn FnOnce(T) + Send>)) -> Option<T> {
@@ -30,7 +30,7 @@ pub async fn propose_own(
     shard: ShardId,
     command: Vec<u8>,
 ) -> Result<CommandResult, Refusal> {
-    let deadline_ms = shards.deadline_ms(OWN_COMMAND_TIME_MAX);
+    let deadline_ms = shards.deadline_ms(PROPOSAL_TIMEOUT);
     let outcome = result_of(|completion| shards.propose(shard, command, deadline_ms, completion));
     let outcome: ProposeOutcome = outcome.await.unwrap_or(Err(Refusal::OutcomeUnknown));
     outcome.map(|applied| applied.result)

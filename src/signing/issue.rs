@@ -44,8 +44,9 @@ impl SigningServices {
             return Err(Failure::VaultUnavailable(state.vault));
         }
         let voters = Voters::of(&self.access.directory.copy, shard);
-        let voters =
-            voters.ok_or_else(|| Failure::not_ready("the shard's voters are not in the local metadata"))?;
+        let voters = voters.ok_or_else(|| {
+            Failure::not_ready("the shard's voters are not in the local metadata")
+        })?;
         let own = async { self.signer.record(state).await.map_err(|error| refused(error, state)) };
         let others = async {
             let collected = collect(self, &voters, shard, state).await;

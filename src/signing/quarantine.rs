@@ -192,7 +192,10 @@ fn read(key: &[u8], value: &[u8]) -> Result<(VaultRef, u64), DecodeError> {
 /// Transfers leadership of a shard to another voter, a different one each time, if this node leads it.
 pub fn transfer_shard(shards: &ShardHandle, shard: ShardId) {
     if shards.leads(shard) {
-        warn!(shard = shard.0, "transferring leadership: local vault history diverges from other replicas");
+        warn!(
+            shard = shard.0,
+            "transferring leadership: local vault history diverges from other replicas"
+        );
         shards.give_up_lead(shard, (shards.monotonic_ms() / 1_000) as usize);
     }
 }

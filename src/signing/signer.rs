@@ -197,7 +197,9 @@ impl Signer {
         let record = LastSignState::decode(&bytes)
             .map_err(|_| ReadFault::Corrupt { what: "last-signed record is malformed" })?;
         if record.origin != *origin {
-            return Err(ReadFault::Corrupt { what: "last-signed record belongs to a different log" });
+            return Err(ReadFault::Corrupt {
+                what: "last-signed record belongs to a different log",
+            });
         }
         Ok(Some(record))
     }

@@ -30,12 +30,12 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::error::Failure;
 use crate::membership::metrics::add;
-use crate::membership::promises::{ClusterStanding, PromiseRefusal};
+use crate::membership::promises::{BootstrapState, PromiseRejection};
 use crate::membership::proof::{Purpose, Statement};
 use crate::membership::record::SeenBoots;
 use crate::membership::state::{AuthenticatedPeer, OpenStream, wire_founder};
 use crate::membership::{
-    DirectoryStream, FRAME_MESSAGES_MAX, Founder, GenesisPromise, JoinRefusal, JoiningNode,
+    DirectoryStream, FRAME_MESSAGES_MAX, Founder, GenesisPromise, JoinRejection, JoiningNode,
     MESSAGE_BYTES_MAX, PeerServices, PeerState, StateError,
 };
 
@@ -47,7 +47,7 @@ const REPLY_FRAMES: u64 = 64;
 const REPLY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of a change of the bootstrap state: applied, rejected, or failed to write.
-type Changed = Result<Result<(), PromiseRefusal>, StateError>;
+type Changed = Result<Result<(), PromiseRejection>, StateError>;
 
 /// Serves peers in every phase of a node's life, and rejects requests that the current phase does not allow.
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ impl PeerService {
     }
 
     /// Fails requests after a failed write, because the disk may hold state that this node does not know.
-    fn check_sound(&self) -> Result<(), Status> {
+    fn check_no_fault(&self) -> Result<(), Status> {
         match self.state.fault() {
             Some(fault) => Err(Failure::Store(fault.to_string()).into()),
             None => Ok(()),
@@ -112,7 +112,7 @@ impl PeerService {
         (promise, proof): (Vec<u8>, Option<Proof>),
         change: fn(&PeerState, &GenesisPromise) -> Changed,
     ) -> Result<Result<Vec<u8>, Refusal>, Status> {
-        self.check_sound()?;
+        self.check_no_fault()?;
         let promise = match self.read_promise(purpose, &promise, proof) {
             Ok(promise) => promise,
             Err(refusal) => return Ok(Err(refusal)),
@@ -169,19 +169,19 @@ impl PeerService {
         Ok(JoiningNode { node: founder, has_join_secret, feature_level })
     }
 
-    fn join_refusal(&self, refusal: JoinRefusal) -> Refusal {
+    fn join_refusal(&self, refusal: JoinRejection) -> Refusal {
         let reason = match &refusal {
-            JoinRefusal::NotLeader { .. } => RefusalReason::NotLeader,
-            JoinRefusal::NameTaken(_) => RefusalReason::NameTaken,
-            JoinRefusal::Removed(_) => RefusalReason::Removed,
-            JoinRefusal::Unproved(_) => RefusalReason::Unproved,
+            JoinRejection::NotLeader { .. } => RefusalReason::NotLeader,
+            JoinRejection::NameTaken(_) => RefusalReason::NameTaken,
+            JoinRejection::Removed(_) => RefusalReason::Removed,
+            JoinRejection::Unproved(_) => RefusalReason::Unproved,
             // Earlier builds know this reason and do not retry.
-            JoinRefusal::Outdated { .. } => RefusalReason::ProtocolVersion,
-            JoinRefusal::Refused(_) => RefusalReason::Malformed,
-            JoinRefusal::Unavailable(_) => RefusalReason::Unspecified,
+            JoinRejection::Outdated { .. } => RefusalReason::ProtocolVersion,
+            JoinRejection::Refused(_) => RefusalReason::Malformed,
+            JoinRejection::Unavailable(_) => RefusalReason::Unspecified,
         };
         let mut wire = self.state.refusal(reason, refusal.to_string());
-        if let JoinRefusal::NotLeader { leader_address: Some(address) } = refusal {
+        if let JoinRejection::NotLeader { leader_address: Some(address) } = refusal {
             wire.leader_address = address;
         }
         wire
@@ -195,10 +195,12 @@ impl PeerService {
     ) -> Result<AuthenticatedPeer, Refusal> {
         let malformed = |detail: String| self.state.refusal(RefusalReason::Malformed, detail);
         peers::lane(frame.lane).map_err(|error| malformed(error.to_string()))?;
-        let peer = self.state.check_introduction(frame.identity.as_ref(), &*serving.book)?;
+        let peer = self.state.check_handshake(frame.identity.as_ref(), &*serving.book)?;
         let is_first = frame.sequence == 1 && frame.sender_store == peer.store().0;
         if !is_first || frame.messages.len() > FRAME_MESSAGES_MAX {
-            return Err(malformed("invalid first frame: wrong sequence number, sender or message count".to_owned()));
+            return Err(malformed(
+                "invalid first frame: wrong sequence number, sender or message count".to_owned(),
+            ));
         }
         Ok(peer)
     }
@@ -215,9 +217,8 @@ impl Peer for PeerService {
     ) -> Result<Response<HelloResponse>, Status> {
         let request = request.into_inner();
         let identity = request.identity.as_ref();
-        let checked = self
-            .serving()
-            .and_then(|serving| self.state.check_introduction(identity, &*serving.book));
+        let checked =
+            self.serving().and_then(|serving| self.state.check_handshake(identity, &*serving.book));
         let answer = match checked {
             Ok(peer) => {
                 let (own, to) = (self.state.identity(), (peer.store(), &*request.challenge));
@@ -272,12 +273,12 @@ impl Peer for PeerService {
         &self,
         request: Request<ProbeRequest>,
     ) -> Result<Response<ProbeResponse>, Status> {
-        self.check_sound()?;
+        self.check_no_fault()?;
         let local = self.state.local();
         let (cluster, promise) = match self.state.standing() {
-            ClusterStanding::Alone => (None, Vec::new()),
-            ClusterStanding::Promised(promise) => (None, promise.encode()),
-            ClusterStanding::Member(cluster) => (Some(cluster), Vec::new()),
+            BootstrapState::Alone => (None, Vec::new()),
+            BootstrapState::Promised(promise) => (None, promise.encode()),
+            BootstrapState::Member(cluster) => (Some(cluster), Vec::new()),
         };
         let answer = ProbeResponse {
             cluster_id: peers::wire_cluster(cluster),

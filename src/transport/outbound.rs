@@ -203,7 +203,7 @@ impl Outbox for Transport {
 
 /// Sends a handshake to a store that has issued a challenge. Returns the sent identity, the response, and the challenge
 /// that the response's proof must cover.
-pub(crate) async fn introduce_to(
+pub(crate) async fn send_handshake(
     state: &PeerState,
     client: &mut PeerClient<Channel>,
     lane: internal::Lane,
@@ -315,7 +315,7 @@ impl LaneTask {
             _ => return Err(LinkError::NoAddress),
         };
         let asked = Instant::now();
-        let introduced = introduce_to(state, client, self.wire_lane(), (to, &probed.challenge));
+        let introduced = send_handshake(state, client, self.wire_lane(), (to, &probed.challenge));
         let (own, answer, challenge) = introduced.await?;
         let round_trip_ns = u64::try_from(asked.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let identity = match answer.answer {

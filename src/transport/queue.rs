@@ -27,8 +27,10 @@ const FRAME_MESSAGES: usize = 4096;
 /// Largest payload that fits into a frame.
 const PAYLOAD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 64 * 1024;
 
-const _: () =
-    assert!(FRAME_MESSAGES <= FRAME_MESSAGES_MAX, "outgoing frames must be within the receiver's limit");
+const _: () = assert!(
+    FRAME_MESSAGES <= FRAME_MESSAGES_MAX,
+    "outgoing frames must be within the receiver's limit"
+);
 const _: () = assert!(FRAME_BYTES + FRAME_MESSAGES * OVERHEAD_BYTES < MESSAGE_BYTES_MAX);
 
 /// What happened to a pushed message.

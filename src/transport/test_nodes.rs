@@ -211,13 +211,13 @@ impl TestDirectory {
 }
 
 #[tonic::async_trait]
-impl DirectoryService for TestDirectory {
-    async fn join(&self, JoiningNode { node, .. }: JoiningNode) -> Result<NodeId, JoinRefusal> {
+impl MetadataService for TestDirectory {
+    async fn join(&self, JoiningNode { node, .. }: JoiningNode) -> Result<NodeId, JoinRejection> {
         if let Some(leader) = self.leader.lock().clone() {
-            return Err(JoinRefusal::NotLeader { leader_address: Some(leader) });
+            return Err(JoinRejection::NotLeader { leader_address: Some(leader) });
         }
         if self.taken.lock().contains(&node.name) {
-            return Err(JoinRefusal::NameTaken("another store has the name".to_owned()));
+            return Err(JoinRejection::NameTaken("another store has the name".to_owned()));
         }
         self.joined.lock().push(node.store);
         Ok(NodeId(1000 + u64::from(node.store.0[0])))

@@ -246,7 +246,7 @@ async fn stream_of_unknown_node_is_rejected_until_its_key_is_known() {
     let reply = replies.message().await.expect("answers").expect("a reply");
     assert_eq!(reply.refusal.expect("a refusal").reason(), RefusalReason::Unspecified);
     assert!(second.sink.messages.lock().is_empty());
-    assert_eq!(second.state.registry().to_ask_about(Instant::now()), Some(NodeId(77)));
+    assert_eq!(second.state.registry().next_to_look_up(Instant::now()), Some(NodeId(77)));
 
     let joined = TestNode::start(3, 2, MemoryRows::new()).await;
     let genesis = first.state.established().expect("a member").genesis;

@@ -79,7 +79,8 @@ impl Files {
     }
 
     fn check_room(&self) -> Outcome<()> {
-        let space = DiskSpace::of(&self.root).map_err(failed("measure the free space of", &self.root))?;
+        let space =
+            DiskSpace::of(&self.root).map_err(failed("measure the free space of", &self.root))?;
         let (free, min) = (space.free_bytes, (self.reserve)(space.total_bytes));
         if free < min { Err(VaultSnapshotError::DiskSpace { free, min }) } else { Ok(()) }
     }

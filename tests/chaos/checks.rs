@@ -32,7 +32,8 @@ pub(crate) async fn check(recorder: &Recorder, copies: &Copies) -> Vec<(&'static
     let written = |one: &&Operation| matches!(one.outcome, Outcome::Done { .. });
     let done = operations.iter().filter(written).count() as u64;
     if done < ACKNOWLEDGED_MIN {
-        recorder.violation(format!("only {done} operations completed, too few for a meaningful check"));
+        recorder
+            .violation(format!("only {done} operations completed, too few for a meaningful check"));
     }
     recorder.note("checked linearizability");
     let mut blocks_read = 0;

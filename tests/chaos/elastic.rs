@@ -28,7 +28,7 @@ const LONG_CALL_MAX: Duration = Duration::from_secs(20);
 const SETTLED_MAX: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Consecutive polls that must show no replica change. The planner may have proposed one just before it was stopped.
-const QUIET_LOOKS: u32 = 3;
+const STABLE_POLLS: u32 = 3;
 /// The fail point that stops the planner.
 const PLANNER_POINT: &str = "planner::propose";
 
@@ -121,7 +121,9 @@ impl Elasticity {
                     self.lost.insert(place);
                 }
                 Err(error) => {
-                    self.recorder.violation(format!("nodes did not become ready before a node loss: {error}"));
+                    self.recorder.violation(format!(
+                        "nodes did not become ready before a node loss: {error}"
+                    ));
                 }
             },
             Kind::Drain => {
@@ -196,7 +198,7 @@ impl Elasticity {
         let mut quiet_looks = 0;
         loop {
             match self.holders(nodes, vaults).await {
-                Ok(holders) if quiet_looks == QUIET_LOOKS => return holders,
+                Ok(holders) if quiet_looks == STABLE_POLLS => return holders,
                 Ok(_) => quiet_looks += 1,
                 Err(why) => {
                     if is_late(&why) {

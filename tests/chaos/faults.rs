@@ -81,7 +81,7 @@ impl Faults {
     }
 
     /// Limits the duration of each fault.
-    pub(crate) fn of_at_most(self, lasts_max: Duration) -> Faults {
+    pub(crate) fn with_max_duration(self, lasts_max: Duration) -> Faults {
         Faults { lasts_max, ..self }
     }
 
@@ -173,7 +173,9 @@ impl Faults {
                 // Like an orchestrator, which checks nothing but readiness.
                 Ok(()) => nodes.wipe(victim),
                 Err(error) => {
-                    self.recorder.violation(format!("nodes did not become ready before a disk replacement: {error}"));
+                    self.recorder.violation(format!(
+                        "nodes did not become ready before a disk replacement: {error}"
+                    ));
                 }
             },
             Kind::Pause => nodes.pause(victim, true),
@@ -305,11 +307,11 @@ fn flow(kind: Kind, victim: usize, (from, to): (usize, usize), shape: Shape) -> 
 
 /// Whether two faults affect the same resource.
 fn is_same(one: Kind, other: Kind) -> bool {
-    let is_of_disks = |kind| matches!(kind, Kind::FullDisk | Kind::FullDisks);
+    let affects_disks = |kind| matches!(kind, Kind::FullDisk | Kind::FullDisks);
     one == other
         || (is_network(one) && is_network(other))
-        || (one.is_of_clocks() && other.is_of_clocks())
-        || (is_of_disks(one) && is_of_disks(other))
+        || (one.affects_clocks() && other.affects_clocks())
+        || (affects_disks(one) && affects_disks(other))
 }
 
 fn is_network(kind: Kind) -> bool {

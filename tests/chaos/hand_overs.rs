@@ -245,7 +245,7 @@ async fn disturb(
 ) -> BTreeMap<Kind, u32> {
     let random = StdRng::seed_from_u64(seed);
     let faults = Faults::new(&MIX, random, mover.recorder.clone(), mover.client.clone());
-    let mut faults = faults.of_at_most(FAULT_MAX);
+    let mut faults = faults.with_max_duration(FAULT_MAX);
     let mut next = MOVES_BETWEEN_FAULTS;
     while !moving.is_finished() {
         if mover.measured.hand_overs() >= next {
@@ -286,7 +286,7 @@ fn audit(nodes: &Nodes, recorder: &Recorder, vault: VaultRef) {
 
 /// Waits until all expiring entities are removed and the replicas have converged. Replicas stop returning expired
 /// entities at slightly different times.
-async fn level_without_expiring(nodes: &Nodes, vaults: &[VaultRef]) -> Result<Copies, String> {
+async fn converge_after_expiry(nodes: &Nodes, vaults: &[VaultRef]) -> Result<Copies, String> {
     let (begun, replicas) = (Instant::now(), nodes.replicas());
     let prefix = format!("{:?}", Contract::Neither);
     for (replica, &vault) in replicas.iter().flat_map(|one| vaults.iter().map(move |v| (one, v))) {
@@ -311,8 +311,8 @@ async fn check_round(
     (recorder, vaults): (&Recorder, &[VaultRef]),
     mut witnesses: Witnesses,
 ) -> Vec<(&'static str, u64)> {
-    witnesses.finish_looking().await;
-    let copies = level_without_expiring(nodes, vaults).await.unwrap_or_else(|error| {
+    witnesses.finish_polling().await;
+    let copies = converge_after_expiry(nodes, vaults).await.unwrap_or_else(|error| {
         recorder.violation(error);
         Copies::new()
     });

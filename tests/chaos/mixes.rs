@@ -87,7 +87,7 @@ impl Kind {
     }
 
     /// True if it skews a clock. At most one of the three clocks may be wrong at a time.
-    pub(crate) fn is_of_clocks(self) -> bool {
+    pub(crate) fn affects_clocks(self) -> bool {
         matches!(self, Kind::ClockStep | Kind::RetriedStep)
     }
 }

@@ -46,6 +46,6 @@ async fn inside_of_namespaces() {
         return show("skipping: not running in private namespaces");
     }
     let mut nodes = Nodes::start_in_namespaces(server_program()).await;
-    nodes.assert_cuts_cut().await;
+    nodes.assert_partitions_take_effect().await;
     must_hold(&mut nodes, &MIX, seed(), None).await;
 }

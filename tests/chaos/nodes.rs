@@ -22,13 +22,13 @@ use super::workload::sdk_client;
 
 pub(crate) const NODES: usize = 3;
 /// Slots for additional nodes in a cluster whose membership changes.
-const SPARE_PLACES: usize = 2;
+const SPARE_SLOTS: usize = 2;
 /// Timeout for nodes to become ready once faults are healed.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 /// Timeout for a process to apply new fail points.
 const POINTS_MAX: Duration = Duration::from_secs(10);
 /// Timeout for electing a replacement for an unreachable leader.
-const ELECTED_MAX: Duration = Duration::from_secs(20);
+const ELECTION_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The metadata shard.
 const DIRECTORY: u64 = 0;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -104,7 +104,7 @@ impl Nodes {
     pub(crate) async fn start(binary: &Path, on_disks: bool, is_elastic: bool) -> Nodes {
         let slot = acquire_slot().await;
         let folder = tempfile::tempdir().unwrap();
-        let places = if is_elastic { NODES + SPARE_PLACES } else { NODES };
+        let places = if is_elastic { NODES + SPARE_SLOTS } else { NODES };
         let mut specs = process::plan(binary, folder.path(), places).unwrap();
         let everybody = specs[0].peers.clone();
         for spec in &mut specs {
@@ -247,7 +247,10 @@ impl Nodes {
     /// Starts a node's process without waiting for readiness.
     pub(crate) fn resume(&mut self, number: usize) {
         let node = &mut self.nodes[number];
-        assert!(matches!(node.health, Health::Down | Health::Absent), "node {number} is already running");
+        assert!(
+            matches!(node.health, Health::Down | Health::Absent),
+            "node {number} is already running"
+        );
         node.said_before = said(&node.server);
         node.server.resume().unwrap();
         node.health = Health::Running;
@@ -298,11 +301,13 @@ impl Nodes {
     }
 
     /// Asserts that a disconnected leader is replaced, which shows that the test controls the network.
-    pub(crate) async fn assert_cuts_cut(&mut self) {
+    pub(crate) async fn assert_partitions_take_effect(&mut self) {
         let client = sdk_client(&self.addresses(), "cuts");
         client.with_deadline(READY_MAX).ensure_namespace("cuts").await.unwrap();
-        let leader =
-            self.leader(&client, DIRECTORY).await.expect("the metadata shard has a leader after a write");
+        let leader = self
+            .leader(&client, DIRECTORY)
+            .await
+            .expect("the metadata shard has a leader after a write");
         let others: Vec<usize> =
             self.members().into_iter().filter(|other| *other != leader).collect();
         for &other in &others {
@@ -312,7 +317,7 @@ impl Nodes {
         let begun = Instant::now();
         while self.leader(&client, DIRECTORY).await.is_none_or(|now| now == leader) {
             assert!(
-                begun.elapsed() < ELECTED_MAX,
+                begun.elapsed() < ELECTION_WAIT_TIMEOUT,
                 "node {leader} is still the leader although it is partitioned"
             );
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ledger_cli::replicas::{Replica, ReplicaError, wait_level};
+use ledger_cli::replicas::{Replica, ReplicaError, wait_converged};
 use ledger_cli::vaults::make_vault;
 use ledger_client::Client;
 use ledger_tests::server_program;
@@ -30,12 +30,12 @@ const ROUND_EXTRA_MAX: Duration = Duration::from_secs(480);
 /// Timeout for injecting one fault of each kind.
 const EACH_KIND_MAX: Duration = Duration::from_secs(240);
 /// Number of event log lines printed when a round times out.
-const DIARY_SHOWN: usize = 12;
+const EVENT_LOG_TAIL_LINES: usize = 12;
 const VAULTS: usize = 4;
 /// How long the workload runs before the first fault.
 const CALM: Duration = Duration::from_millis(500);
 /// Timeout, after the last fault, for every vault to accept a write.
-const HEALED_MAX: Duration = Duration::from_secs(60);
+const HEAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for the replicas to converge after that.
 const LEVEL_MAX: Duration = Duration::from_secs(60);
 const LAST_READER: u32 = 1_001;
@@ -73,7 +73,7 @@ pub(crate) async fn run(nodes: &mut Nodes, plan: Plan) -> Report {
     let report = tokio::time::timeout(time + ROUND_EXTRA_MAX, round).await;
     report.unwrap_or_else(|_| {
         let diary = recorder.records.lock().diary.clone();
-        let last = diary[diary.len().saturating_sub(DIARY_SHOWN)..].join("\n");
+        let last = diary[diary.len().saturating_sub(EVENT_LOG_TAIL_LINES)..].join("\n");
         recorder.violation("the round timed out".to_owned());
         let kept = Report::of(&recorder, name, seed, time).keep(&nodes.log_files());
         let kept = kept.display();
@@ -95,7 +95,7 @@ async fn round(nodes: &mut Nodes, plan: Plan, recorder: Arc<Recorder>) -> Report
     let load = Load::new(recorder.clone(), vaults.clone(), addresses);
     let replicas = nodes.replicas();
     let folder = nodes.folder().to_owned();
-    let clocks_are_wrong = mix.kinds.iter().any(|(kind, _)| kind.is_of_clocks());
+    let clocks_are_wrong = mix.kinds.iter().any(|(kind, _)| kind.affects_clocks());
     let mut clients = load.start(seed);
     let mut witnesses = Witnesses::start(&load, &replicas, &folder, (seed, clocks_are_wrong));
     tokio::time::sleep(CALM).await;
@@ -115,7 +115,7 @@ async fn round(nodes: &mut Nodes, plan: Plan, recorder: Arc<Recorder>) -> Report
     recorder.note("stopped clients");
     let retried = retried_over(&faults.steps_ns, &recorder.records.lock().operations);
     recorder.count_many("writes retried over a clock step", retried);
-    witnesses.finish_looking().await;
+    witnesses.finish_polling().await;
     recorder.note("stopped observers");
     load.read_all(LAST_READER).await;
     recorder.note("finished final reads");
@@ -174,14 +174,14 @@ pub(crate) async fn level(
     let (begun, mut copies) = (Instant::now(), Copies::new());
     for (vault, replicas) in holders {
         let left = LEVEL_MAX.saturating_sub(begun.elapsed());
-        let tip = wait_level(&replicas, &[vault], left).await?[&vault];
+        let tip = wait_converged(&replicas, &[vault], left).await?[&vault];
         copies.insert(vault, (tip, replicas));
     }
     Ok(copies)
 }
 
 pub(crate) async fn make_vaults(client: &Client, seed: u64, count: usize) -> Vec<VaultRef> {
-    let client = client.with_deadline(HEALED_MAX);
+    let client = client.with_deadline(HEAL_TIMEOUT);
     let name = format!("chaos-{seed:016x}-{:04x}", rand::random::<u16>());
     let namespace = client.ensure_namespace(&name).await.unwrap();
     let mut vaults = Vec::new();
@@ -205,9 +205,10 @@ async fn wait_until_writable(client: &Client, vaults: &[VaultRef], recorder: &Re
             else {
                 break;
             };
-            if begun.elapsed() > HEALED_MAX {
-                recorder
-                    .violation(format!("vault {vault} does not accept writes after the faults: {error}"));
+            if begun.elapsed() > HEAL_TIMEOUT {
+                recorder.violation(format!(
+                    "vault {vault} does not accept writes after the faults: {error}"
+                ));
                 break;
             }
         }

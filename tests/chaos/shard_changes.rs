@@ -90,7 +90,9 @@ async fn hand_over(client: &Client, vaults: &[VaultRef], target: ShardId) -> Res
         }
         // The replica set of one of the shards changed concurrently.
         if let Some(step) = moved.steps.first() {
-            return Err(format!("the vaults are being relocated to other nodes in the background: {step}"));
+            return Err(format!(
+                "the vaults are being relocated to other nodes in the background: {step}"
+            ));
         }
     }
     Ok(())

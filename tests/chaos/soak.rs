@@ -55,7 +55,7 @@ async fn every_kind_of_fault_is_survived() {
     // The elastic mix waits up to minutes for replicas to move, so it runs only in soak tests.
     let all = Mix::by_name("all").expect("it is in the table");
     let mut nodes = cluster_for(all).await;
-    nodes.assert_cuts_cut().await;
+    nodes.assert_partitions_take_effect().await;
     let report = must_hold(&mut nodes, all, seed(), None).await;
     let possible = all.kinds.iter().filter(|(kind, _)| nodes.has_disks() || !kind.needs_disk());
     assert_eq!(report.faults.len(), possible.count(), "{:?}", report.faults);

@@ -66,7 +66,7 @@ impl Witnesses {
     }
 
     /// Waits for the polling observers to stop.
-    pub(crate) async fn finish_looking(&mut self) {
+    pub(crate) async fn finish_polling(&mut self) {
         while let Some(ended) = self.tasks.join_next().await {
             ended.unwrap();
         }
@@ -194,11 +194,12 @@ impl Verifier {
                 recorder.count("checkpoints rejected for clock skew");
             }
             ClientError::Verification(refused) => {
-                recorder.violation(format!("a proof of vault {vault} failed verification: {refused}"));
+                recorder
+                    .violation(format!("a proof of vault {vault} failed verification: {refused}"));
             }
             ClientError::VaultAbsent(_)
             | ClientError::Malformed(_)
-            | ClientError::StateDamaged { .. } => {
+            | ClientError::StateCorrupt { .. } => {
                 recorder.violation(format!("a verified read of vault {vault}: {error}"));
             }
             _ => {}

@@ -58,7 +58,7 @@ pub(super) async fn refusal(line: &Line, rpc: &method::Rpc, body: Vec<u8>) -> St
 }
 
 /// Asserts that every vault-scoped method rejects a vault on which the caller has no role.
-async fn assert_other_vaults_are_closed(line: &Line, other: VaultRef) {
+async fn assert_other_vaults_are_denied(line: &Line, other: VaultRef) {
     let mut checked = 0;
     for (method, rpc) in protected_methods().iter().filter(|(method, rpc)| {
         // Client streams are rejected per message.
@@ -79,7 +79,7 @@ async fn assert_other_vaults_are_closed(line: &Line, other: VaultRef) {
 }
 
 /// Asserts that node-to-node methods reject callers without node credentials.
-async fn assert_nodes_prove_who_they_are(line: &Line) {
+async fn assert_peer_methods_need_credentials(line: &Line) {
     let is_protected = |rpc: &&method::Rpc| {
         let peer = rpc.path.strip_prefix("/ledger.internal.v1.Peer/");
         let is_open = |one: &str| !one.starts_with("Lookup") && one != "Directory";
@@ -95,7 +95,7 @@ async fn assert_nodes_prove_who_they_are(line: &Line) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn authorization_enforces_grants() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
@@ -121,7 +121,11 @@ async fn authorization_enforces_grants() {
     tool.says(&format!("access grant writer plaintext -n acme -v {}", own.vault));
     tool.refuses("access enable", 1, &["would lock out"]);
     tool.says("access enable --tls certs/admin");
-    tool.refuses("access remove cert:admin --tls certs/admin", 1, &["permanent cluster-wide admin"]);
+    tool.refuses(
+        "access remove cert:admin --tls certs/admin",
+        1,
+        &["permanent cluster-wide admin"],
+    );
 
     // Every node treats plaintext clients as writers of one vault.
     for server in &cluster.servers {
@@ -132,21 +136,24 @@ async fn authorization_enforces_grants() {
             other => Err(other),
         };
         eventually("the node enforces authorization", closed).await;
-        assert_other_vaults_are_closed(&line, other).await;
-        assert_nodes_prove_who_they_are(&line).await;
+        assert_other_vaults_are_denied(&line, other).await;
+        assert_peer_methods_need_credentials(&line).await;
         for path in ["/", "/page/vaults", "/log/ns/1/vault/0/0/checkpoint"] {
             assert_eq!(server.http_get(path).await.unwrap().0, 403, "{path}");
         }
         assert_eq!(server.http_get("/readyz").await.unwrap().0, 200);
     }
     assert!(cluster.metric(0, "ledger_access_is_closed").await > 0.0);
-    writers_keep_to_their_vault(&cluster, own, other).await;
-    certificates_say_who_comes(&cluster, &directory, own, other).await;
+    assert_writer_is_limited_to_its_vault(&cluster, own, other).await;
+    assert_client_certificates_authenticate(&cluster, &directory, own, other).await;
 
     // A restarted node enforces authorization before it has contacted its peers.
     (0..3).for_each(|number| cluster.servers[number].kill());
     cluster.servers[2].resume().unwrap();
-    eventually("an isolated node applies its stored grants", async || cluster.node(2).status().await).await;
+    eventually("an isolated node applies its stored grants", async || {
+        cluster.node(2).status().await
+    })
+    .await;
     let line = Line::open(&cluster.servers[2].address()).await;
     assert_eq!(why(&refusal(&line, &method::LIST_GRANTS.rpc(), Vec::new()).await), not_permitted());
     for number in [0, 1] {
@@ -185,7 +192,7 @@ async fn authorization_allows_voter_replacement() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_node_rejects_clients_until_it_learns_the_access_mode() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
@@ -205,9 +212,9 @@ async fn restarted_node_rejects_clients_until_it_learns_the_access_mode() {
 }
 
 /// Asserts that a writer can write only to its own vault, including through forwarding and streams.
-async fn writers_keep_to_their_vault(cluster: &Cluster, own: VaultRef, other: VaultRef) {
+async fn assert_writer_is_limited_to_its_vault(cluster: &Cluster, own: VaultRef, other: VaultRef) {
     for node in cluster.nodes() {
-        node.put_in_time(own, "a", b"1").await;
+        node.put_with_retry(own, "a", b"1").await;
         assert_eq!(node.read(own, "a").await.unwrap().as_deref(), Some(&b"1"[..]));
         let refused = node.put(other, "a", b"1").await;
         assert_refused(refused, Code::PermissionDenied, "NOT_PERMITTED");
@@ -267,7 +274,7 @@ async fn tenants_prove_only_their_own_name(
 }
 
 /// Asserts that clients with certificates can verify reads, lose access when a grant is removed, and need a trusted CA.
-async fn certificates_say_who_comes(
+async fn assert_client_certificates_authenticate(
     cluster: &Cluster,
     directory: &str,
     own: VaultRef,
@@ -314,7 +321,10 @@ async fn certificates_say_who_comes(
     // Nodes reload certificates automatically, and then no longer trust the previous CA.
     let strangers = certificates(Path::new(directory).parent().unwrap(), "others");
     let stranger = || config(cluster.addresses(), &format!("{strangers}/admin"));
-    assert!(Client::connect(stranger()).await.is_err(), "the nodes' certificates are from another CA");
+    assert!(
+        Client::connect(stranger()).await.is_err(),
+        "the nodes' certificates are from another CA"
+    );
     for file in ["tls.crt", "tls.key", "ca.crt"] {
         fs::copy(format!("{strangers}/node/{file}"), format!("{directory}/node/{file}")).unwrap();
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ledger_cli::replicas::{Replica, wait_level};
+use ledger_cli::replicas::{Replica, wait_converged};
 use ledger_client::Tip;
 use ledger_proto::v1::read_service_client::ReadServiceClient;
 
@@ -40,12 +40,12 @@ async fn held(replica: &Replica, vault: VaultRef, tip: Tip) -> VaultContent {
 pub(crate) async fn assert_alike(cluster: &Cluster, vaults: &[VaultRef]) {
     let replicas = cluster.replicas();
     // Equal state roots: state from a snapshot hashes to the same as state from the log.
-    let tips = wait_level(&replicas, vaults, WAIT_MAX).await.unwrap();
-    assert_hold_the_same(&replicas, &tips).await;
+    let tips = wait_converged(&replicas, vaults, WAIT_MAX).await.unwrap();
+    assert_same_contents(&replicas, &tips).await;
 }
 
 /// Asserts that all replicas have the same content in every vault. The vaults were written to and have these tips.
-pub(crate) async fn assert_hold_the_same(replicas: &[Replica], tips: &BTreeMap<VaultRef, Tip>) {
+pub(crate) async fn assert_same_contents(replicas: &[Replica], tips: &BTreeMap<VaultRef, Tip>) {
     for (&vault, &tip) in tips {
         assert!(tip.height > 0, "vault {vault} was written to");
         let expected = held(&replicas[0], vault, tip).await;

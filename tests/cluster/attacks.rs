@@ -15,13 +15,13 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use super::harness::*;
 use super::raw_call::{self, Line};
 use attacker::{
-    Crowd, ELSEWHERE, GREETING, HALF_A_PROBE, HeldBodies, UnreadAnswers, bomb, forged_pass,
+    Crowd, ELSEWHERE, GREETING, HeldBodies, PARTIAL_HTTP_REQUEST, UnreadAnswers, bomb, forged_token,
 };
 use honest::HonestClient;
 
 const MIB: u64 = 1 << 20;
 /// Bound on an honest client's p95 latency, on a small machine that may also be running a build.
-const HONEST_TIME_MAX: Duration = Duration::from_secs(2);
+const HONEST_LATENCY_MAX: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn element_bomb_is_rejected_before_decoding() {
@@ -54,7 +54,7 @@ async fn element_bomb_is_rejected_before_decoding() {
     }
     let grown = peak_bytes(server) - before;
     assert!(grown < 128 * MIB, "{} MiB for {} bytes", grown / MIB, bomb(5).len());
-    honest.assert_served(HONEST_TIME_MAX).await;
+    honest.assert_served(HONEST_LATENCY_MAX).await;
     assert!(cluster.metric(0, "ledger_messages_refused_total").await >= 18.0);
 }
 
@@ -63,7 +63,7 @@ async fn held_bytes(cluster: &Cluster) -> u64 {
     cluster.metric(0, "ledger_request_memory_bytes{of=\"clients\"}").await as u64
 }
 
-async fn assert_given_back(cluster: &Cluster) {
+async fn assert_memory_released(cluster: &Cluster) {
     until("the request memory is released", || held_bytes(cluster), |bytes| *bytes < MIB).await;
 }
 
@@ -83,7 +83,7 @@ async fn incomplete_request_bodies_have_bounded_memory_and_time_out() {
     let http = server.spec().http_addr;
     let _silent = [
         Crowd::open(address, ELSEWHERE, SILENT, b"").await.unwrap(),
-        Crowd::open(http, ELSEWHERE, SILENT, HALF_A_PROBE).await.unwrap(),
+        Crowd::open(http, ELSEWHERE, SILENT, PARTIAL_HTTP_REQUEST).await.unwrap(),
     ];
     let mut attacks = Vec::new();
     for path in ["/ledger.v1.WriteService/Write", "/ledger.v1.Ledger/WriteStream"] {
@@ -105,9 +105,9 @@ async fn incomplete_request_bodies_have_bounded_memory_and_time_out() {
     assert!(grown < 3 * MEMORY, "{} MiB", grown / MIB);
     // Memory remains available for other requests, even large ones.
     cluster.node(0).put(vault, "large", &vec![7; MIB as usize]).await.unwrap();
-    honest.assert_served(HONEST_TIME_MAX).await;
+    honest.assert_served(HONEST_LATENCY_MAX).await;
     drop(attacks);
-    assert_given_back(&cluster).await;
+    assert_memory_released(&cluster).await;
     for listener in ["grpc", "http"] {
         let name =
             format!("ledger_connections_closed_total{{listener=\"{listener}\",why=\"silent\"}}");
@@ -135,9 +135,9 @@ async fn unread_responses_have_bounded_memory() {
     assert!(held_bytes(&cluster).await <= MEMORY);
     let grown = peak_bytes(server) - before;
     assert!(grown < 3 * MEMORY, "{} MiB; {} refused", grown / MIB, unread.refused.len());
-    honest.assert_served(HONEST_TIME_MAX).await;
+    honest.assert_served(HONEST_LATENCY_MAX).await;
     drop(unread);
-    assert_given_back(&cluster).await;
+    assert_memory_released(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,7 +146,7 @@ async fn unread_relayed_streams_do_not_block_forwarded_requests() {
     let vault = cluster.vaults("relayed", 1).await[0];
     for number in 0..12 {
         let key = format!("large/{number}");
-        cluster.node(0).put_in_time(vault, &key, &vec![7; MIB as usize]).await;
+        cluster.node(0).put_with_retry(vault, &key, &vec![7; MIB as usize]).await;
     }
     let follower = (cluster.leader_of(vault).await + 1) % 3;
     let consistency = v1::ReadConsistency::Linearizable.into();
@@ -190,13 +190,13 @@ async fn idle_connection_flood_does_not_starve_store_or_clients() {
     let _crowds = [
         Crowd::open(grpc, ELSEWHERE, FILES, b"").await.unwrap(),
         Crowd::open(grpc, Ipv4Addr::LOCALHOST, FILES, GREETING).await.unwrap(),
-        Crowd::open(http, Ipv4Addr::LOCALHOST, FILES, HALF_A_PROBE).await.unwrap(),
+        Crowd::open(http, Ipv4Addr::LOCALHOST, FILES, PARTIAL_HTTP_REQUEST).await.unwrap(),
     ];
     let other = cluster.node(1);
     for number in 0..100 {
-        other.put_in_time(vault, &format!("filling/{number}"), &vec![7; 100_000]).await;
+        other.put_with_retry(vault, &format!("filling/{number}"), &vec![7; 100_000]).await;
     }
-    honest.assert_served(HONEST_TIME_MAX).await;
+    honest.assert_served(HONEST_LATENCY_MAX).await;
     cluster.assert_ready().await;
     let text = cluster.metrics(0).await;
     let open = metric(&text, "ledger_connections{listener=\"grpc\"}").unwrap();
@@ -232,7 +232,7 @@ async fn accept_backs_off_and_recovers_from_descriptor_exhaustion() {
     let used = processor_ticks(process) - used;
     assert!(used < 60, "used {used} CPU ticks (10 ms each) in three seconds");
     prlimit(pid, Resource::Nofile, before).unwrap();
-    cluster.node(0).put_in_time(vault, "after", b"1").await;
+    cluster.node(0).put_with_retry(vault, "after", b"1").await;
     let text = cluster.metrics(0).await;
     let pauses = metric(&text, "ledger_accept_pauses_total{listener=\"grpc\"}").unwrap();
     assert!((1.0..200.0).contains(&pauses), "{pauses}");
@@ -245,7 +245,7 @@ async fn oversized_request_metadata_is_rejected_with_reason() {
     let cluster = Cluster::start_with(3, &[("LEDGER_SHARDS", "1")]).await;
     let vault = cluster.vaults("talkative", 1).await[0];
     let write = write_request(vault, vec![set("much", b"1")]).encode_to_vec();
-    let made_up = forged_pass();
+    let made_up = forged_token();
     // Two of the three nodes forward the request, with additional headers.
     for address in cluster.addresses() {
         let asked = async |bytes: usize, more: &[(&'static str, &str)]| {
@@ -310,7 +310,7 @@ mod unread {
             assert_why(&status, Code::ResourceExhausted, "IDLE_STREAM");
         }
         assert!(cluster.metric(0, "ledger_idle_streams_total").await >= 2.0);
-        honest.assert_served(HONEST_TIME_MAX).await;
-        assert_given_back(&cluster).await;
+        honest.assert_served(HONEST_LATENCY_MAX).await;
+        assert_memory_released(&cluster).await;
     }
 }

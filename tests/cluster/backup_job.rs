@@ -17,7 +17,7 @@ const SERVICE: &str = "deploy/flux/apps/base/ledger/service.yaml";
 /// How many snapshots the guide promises to keep.
 const KEPT: usize = 14;
 /// A CLI wrapper that corrupts each snapshot by appending a byte.
-const DAMAGING_TOOL: &str = r#"#!/bin/sh
+const CORRUPTING_CLI: &str = r#"#!/bin/sh
 "$REAL_TOOL" "$@" || exit
 if [ "$2" = create ]; then printf x >>"$3"; fi
 "#;
@@ -103,7 +103,7 @@ fn snapshots_of(year: u32, count: usize) -> Vec<String> {
 }
 
 /// Asserts that the manifest points at the client service.
-fn the_job_asks_the_service(job: &Job) {
+fn assert_job_uses_client_service(job: &Job) {
     let service = document(SERVICE);
     let port = service["spec"]["ports"][0]["port"].as_u64().unwrap();
     let address = format!("{}:{port}", text(&service["metadata"]["name"]));
@@ -112,9 +112,9 @@ fn the_job_asks_the_service(job: &Job) {
 }
 
 /// The job creates a snapshot and deletes the oldest ones. Requires a running cluster.
-pub(super) fn the_nightly_job_keeps_the_newest_snapshots(tool: &Tool) {
+pub(super) fn nightly_job_keeps_newest_snapshots(tool: &Tool) {
     let job = Job::new(tool.folder.join("nightly"));
-    the_job_asks_the_service(&job);
+    assert_job_uses_client_service(&job);
     let old = snapshots_of(2001, 20);
     old.iter().for_each(|name| job.put(name));
     // Leftovers of jobs that were killed or that produced a corrupt file.
@@ -135,7 +135,7 @@ pub(super) fn the_nightly_job_keeps_the_newest_snapshots(tool: &Tool) {
 }
 
 /// If the new snapshot is corrupt, the job fails and deletes no older one. Requires a running cluster.
-pub(super) fn the_nightly_job_sets_bad_snapshots_aside(tool: &Tool) {
+pub(super) fn nightly_job_sets_corrupt_snapshot_aside(tool: &Tool) {
     let job = Job::new(tool.folder.join("nightly-bad"));
     let old: BTreeSet<String> = snapshots_of(2001, 20).into_iter().collect();
     old.iter().for_each(|name| job.put(name));
@@ -145,7 +145,7 @@ pub(super) fn the_nightly_job_sets_bad_snapshots_aside(tool: &Tool) {
     // process that another test is spawning could inherit our descriptor.
     let mut install = Command::new("/bin/sh");
     install.args(["-c", "printf %s \"$1\" >\"$0\" && chmod 755 \"$0\""]);
-    let installed = install.arg(programs.join("ledger-cli")).arg(DAMAGING_TOOL).status().unwrap();
+    let installed = install.arg(programs.join("ledger-cli")).arg(CORRUPTING_CLI).status().unwrap();
     assert!(installed.success());
     let mut command = job.command(&tool.endpoints, &programs);
     let output = command.env("REAL_TOOL", tool_program()).output().unwrap();
@@ -158,7 +158,7 @@ pub(super) fn the_nightly_job_sets_bad_snapshots_aside(tool: &Tool) {
 }
 
 /// If the cluster is down, the job fails and keeps all older snapshots. Requires a stopped cluster.
-pub(super) fn the_nightly_job_fails_without_a_cluster(tool: &Tool) {
+pub(super) fn nightly_job_fails_without_cluster(tool: &Tool) {
     let job = Job::new(tool.folder.join("nightly-lost"));
     let old: BTreeSet<String> = snapshots_of(2001, 20).into_iter().collect();
     old.iter().for_each(|name| job.put(name));

@@ -13,8 +13,8 @@ use ledger_types::Operation;
 use serde_json::Value;
 
 use super::backup_job::{
-    the_nightly_job_fails_without_a_cluster, the_nightly_job_keeps_the_newest_snapshots,
-    the_nightly_job_sets_bad_snapshots_aside,
+    nightly_job_fails_without_cluster, nightly_job_keeps_newest_snapshots,
+    nightly_job_sets_corrupt_snapshot_aside,
 };
 use super::command_line::Tool;
 use super::harness::*;
@@ -101,7 +101,7 @@ fn vaults_of(manifest: &Value) -> Vec<(VaultRef, u64)> {
 }
 
 /// Kills the CLI while it writes a snapshot. Only the partial file exists afterwards.
-fn a_creation_is_killed(tool: &Tool) {
+fn kill_during_snapshot_create(tool: &Tool) {
     let file = tool.folder.join("backups/all.tar.gz");
     let has_part = || {
         let entries = std::fs::read_dir(file.parent().unwrap()).into_iter().flatten().flatten();
@@ -113,7 +113,10 @@ fn a_creation_is_killed(tool: &Tool) {
     let begun = Instant::now();
     while !has_part() {
         assert!(begun.elapsed() < WAIT_MAX, "nothing was written");
-        assert!(create.try_wait().unwrap().is_none(), "the snapshot finished before it could be killed");
+        assert!(
+            create.try_wait().unwrap().is_none(),
+            "the snapshot finished before it could be killed"
+        );
         std::thread::sleep(Duration::from_millis(1));
     }
     create.kill().unwrap();
@@ -139,7 +142,7 @@ async fn snapshot_of_a_busy_cluster(folder: &Path) -> BTreeMap<VaultRef, Held> {
     let mut busy = Load::start(&client, &vaults[1..2], 1);
     busy.wait_more(10).await;
     let tool = Tool::at(folder, &cluster);
-    tokio::task::block_in_place(|| a_creation_is_killed(&tool));
+    tokio::task::block_in_place(|| kill_during_snapshot_create(&tool));
     let before = busy.acknowledged();
     let made = tokio::task::block_in_place(|| tool.json("snapshot create backups/all.tar.gz"));
     busy.finish().await;
@@ -199,7 +202,11 @@ where
 }
 
 /// Restores one vault, with its history, into the new cluster. The others can be restored later although it is in use.
-async fn a_vault_comes_first(tool: &Tool, client: &Client, (vault, expected): (VaultRef, &Held)) {
+async fn restore_single_vault_first(
+    tool: &Tool,
+    client: &Client,
+    (vault, expected): (VaultRef, &Held),
+) {
     let restore = format!("snapshot restore backups/all.tar.gz -n acme -v {}", vault.vault);
     let restored = tool.json(&restore);
     assert_eq!((&restored["namespaces"], &restored["vaults"]), (&1.into(), &2.into()));
@@ -211,7 +218,7 @@ async fn a_vault_comes_first(tool: &Tool, client: &Client, (vault, expected): (V
 }
 
 /// Kills the CLI while the vault with large values is partially restored.
-async fn a_restore_is_killed(tool: &Tool, client: &Client) {
+async fn kill_during_restore(tool: &Tool, client: &Client) {
     let vault = killed_halfway(tool, "snapshot restore backups/all.tar.gz", || async {
         let vaults = client.vaults(None).await.unwrap();
         // The one with large values.
@@ -231,7 +238,11 @@ async fn a_restore_is_killed(tool: &Tool, client: &Client) {
 }
 
 /// Kills the CLI during `restore --as`. The new name does not exist until a retry completes the restore.
-async fn a_copy_is_killed(tool: &Tool, client: &Client, expected: &BTreeMap<VaultRef, Held>) {
+async fn kill_during_restore_as_copy(
+    tool: &Tool,
+    client: &Client,
+    expected: &BTreeMap<VaultRef, Held>,
+) {
     let restore = "snapshot restore backups/all.tar.gz -n acme --as copy";
     killed_halfway(tool, restore, || async {
         let part = client.namespace_by_name("copy.part").await.ok()?;
@@ -253,7 +264,11 @@ async fn a_copy_is_killed(tool: &Tool, client: &Client, expected: &BTreeMap<Vaul
 
 /// Kills the CLI during an in-place restore. Each key then has either its old or its restored value, and a retry
 /// restores the rest.
-async fn a_correction_is_killed(tool: &Tool, client: &Client, (vault, before): (VaultRef, &Held)) {
+async fn kill_during_in_place_restore(
+    tool: &Tool,
+    client: &Client,
+    (vault, before): (VaultRef, &Held),
+) {
     let wrong = |number| set(&format!("large-{number}"), b"wrong", 0);
     let height = client.write(vault, (0..LARGE).map(wrong).collect()).await.unwrap().height;
     let restore = "snapshot restore backups/all.tar.gz -n acme --in-place --confirm";
@@ -290,8 +305,8 @@ async fn restore_rebuilds_lost_cluster_with_history() {
     assert_eq!(tool.json(&format!("{restore} --dry-run"))["dry_run"], true);
     assert_eq!(client.namespaces().await.unwrap(), []);
     let (first, held_first) = expected.iter().find(|(vault, _)| vault.vault.0 == 1).unwrap();
-    a_vault_comes_first(&tool, &client, (*first, held_first)).await;
-    a_restore_is_killed(&tool, &client).await;
+    restore_single_vault_first(&tool, &client, (*first, held_first)).await;
+    kill_during_restore(&tool, &client).await;
     let continued = tool.json(restore);
     assert_eq!(continued["vaults"], 4, "{continued}");
     assert_ne!(continued["already_there"], 4, "{continued}");
@@ -322,9 +337,9 @@ async fn restore_rebuilds_lost_cluster_with_history() {
     tool.json("snapshot verify backups/next.tar.gz");
     tool.refuses("--trust old.trust snapshot verify backups/next.tar.gz", 2, &["another cluster"]);
 
-    a_copy_is_killed(&tool, &client, &expected).await;
+    kill_during_restore_as_copy(&tool, &client, &expected).await;
     let (large, before) = expected.iter().find(|(vault, _)| vault.vault.0 == 3).unwrap();
-    a_correction_is_killed(&tool, &client, (*large, before)).await;
+    kill_during_in_place_restore(&tool, &client, (*large, before)).await;
 }
 
 /// The entries of a tar archive, as (name, content offset, length).
@@ -349,7 +364,7 @@ fn packed(tar: &[u8]) -> Vec<u8> {
 }
 
 /// Any modification of a snapshot fails verification, even if the archive is recompressed.
-fn every_change_is_found(tool: &Tool, file: &Path) {
+fn assert_snapshot_tampering_is_detected(tool: &Tool, file: &Path) {
     let whole = std::fs::read(file).unwrap();
     let mut tar = Vec::new();
     GzDecoder::new(&whole[..]).read_to_end(&mut tar).unwrap();
@@ -412,7 +427,7 @@ async fn mistakes(client: &Client, vault: VaultRef) {
     client.write(vault, second).await.unwrap();
 }
 
-async fn a_copy_appears_beside_live_data(tool: &Tool, client: &Client, expected: &Held) {
+async fn restore_namespace_as_copy(tool: &Tool, client: &Client, expected: &Held) {
     let restore = format!("snapshot restore {SNAPSHOT} -n acme");
     tool.refuses(&restore, 1, &["--as"]);
     tool.refuses(&format!("{restore} --as acme"), 1, &["already"]);
@@ -429,7 +444,7 @@ async fn a_copy_appears_beside_live_data(tool: &Tool, client: &Client, expected:
 }
 
 /// Restores a single vault of the snapshot under a new namespace name.
-async fn a_vault_appears_beside_live_data(tool: &Tool, client: &Client, expected: &Held) {
+async fn restore_vault_as_copy(tool: &Tool, client: &Client, expected: &Held) {
     let restore = format!("snapshot restore {SNAPSHOT} -n acme");
     tool.fails(&format!("snapshot restore {SNAPSHOT} -v 1"), 64);
     tool.refuses(&format!("{restore} -v 9 --as alone"), 1, &["no vault 9", "it has 0, 1, 2"]);
@@ -444,7 +459,7 @@ async fn a_vault_appears_beside_live_data(tool: &Tool, client: &Client, expected
 }
 
 /// Restores one vault in place. The namespace's own entities are left unchanged.
-async fn a_vault_is_corrected_alone(
+async fn restore_one_vault_in_place(
     tool: &Tool,
     client: &Client,
     (vault, expected): (VaultRef, &Held),
@@ -479,15 +494,15 @@ async fn restore_reverts_mistakes_in_live_cluster() {
     let piped = tool.command("snapshot create - -n acme -v 1").output().unwrap();
     std::fs::write(tool.folder.join("piped.tar.gz"), piped.stdout).unwrap();
     tool.json("snapshot verify piped.tar.gz");
-    every_change_is_found(&tool, &tool.folder.join(SNAPSHOT));
-    the_nightly_job_keeps_the_newest_snapshots(&tool);
-    the_nightly_job_sets_bad_snapshots_aside(&tool);
+    assert_snapshot_tampering_is_detected(&tool, &tool.folder.join(SNAPSHOT));
+    nightly_job_keeps_newest_snapshots(&tool);
+    nightly_job_sets_corrupt_snapshot_aside(&tool);
 
     let expected = held(&client, vault, None).await;
     mistakes(&client, vault).await;
     tool.refuses(&format!("snapshot restore {SNAPSHOT}"), 1, &["--in-place", "acme"]);
-    a_copy_appears_beside_live_data(&tool, &client, &expected).await;
-    a_vault_appears_beside_live_data(&tool, &client, &expected).await;
+    restore_namespace_as_copy(&tool, &client, &expected).await;
+    restore_vault_as_copy(&tool, &client, &expected).await;
 
     let restore = format!("snapshot restore {SNAPSHOT} --in-place --confirm");
     let id = cluster_id(&tool, &restore);
@@ -496,7 +511,7 @@ async fn restore_reverts_mistakes_in_live_cluster() {
     assert_eq!(planned["vaults"][1]["changes"], 43, "{planned}");
     assert_eq!(held(&client, vault, None).await, wrong);
     let restore = format!("{restore} {id}");
-    a_vault_is_corrected_alone(&tool, &client, (vault, &expected), &restore).await;
+    restore_one_vault_in_place(&tool, &client, (vault, &expected), &restore).await;
     let rest = tool.json(&restore);
     assert_eq!(
         (&rest["vaults"][0]["changes"], &rest["vaults"][1]["changes"]),
@@ -507,7 +522,7 @@ async fn restore_reverts_mistakes_in_live_cluster() {
     client.delete_vault(vault).await.unwrap();
     tool.refuses(&restore, 1, &["--vault 1 --as NAME"]);
     cluster.servers[0].kill();
-    the_nightly_job_fails_without_a_cluster(&tool);
+    nightly_job_fails_without_cluster(&tool);
     // The node starts despite the extra files in its data directory.
     cluster.resume(0).await;
 }

@@ -215,7 +215,7 @@ async fn retention_is_checked(node: &Node, vault: VaultRef) {
 }
 
 /// Requests that no correct client sends: an expired deadline, a malformed message, an unknown method.
-async fn calls_by_hand_are_refused(address: &str, vault: VaultRef) {
+async fn malformed_calls_are_rejected(address: &str, vault: VaultRef) {
     let path = "/ledger.v1.WriteService/Write";
     let message = write_request(vault, vec![set("too-late", b"")]).encode_to_vec();
     for timeout in ["0m", "0S", "1n"] {
@@ -308,7 +308,7 @@ async fn past_proofs_are_checked(node: &Node, vault: VaultRef, height: u64) {
 }
 
 /// Rejects published-protocol reads at heights that do not exist, or that need too many headers.
-async fn reads_of_the_past_are_checked(node: &Node, vault: VaultRef, height: u64) {
+async fn historical_reads_are_validated(node: &Node, vault: VaultRef, height: u64) {
     let past =
         v1::HistoricalReadRequest { key: "first".to_owned(), at_height: height, ..about(vault) };
     let refused = async |change: &dyn Fn(&mut v1::HistoricalReadRequest)| {
@@ -355,11 +355,11 @@ async fn invalid_requests_get_typed_errors_and_change_nothing() {
         names_are_checked(node, "bad-input").await;
         retention_is_checked(node, vault).await;
         log_proofs_are_checked(node, vault, height).await;
-        reads_of_the_past_are_checked(node, vault, height).await;
+        historical_reads_are_validated(node, vault, height).await;
         past_proofs_are_checked(node, vault, height).await;
     }
     for server in &cluster.servers {
-        calls_by_hand_are_refused(&server.address(), vault).await;
+        malformed_calls_are_rejected(&server.address(), vault).await;
     }
     let unknown = "ledger_request_duration_seconds_count{method=\"other\"}";
     assert!(cluster.metric(0, unknown).await > 0.0, "unknown methods must share one label");

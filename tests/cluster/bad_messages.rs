@@ -133,7 +133,7 @@ async fn speak(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_raft_messages_from_non_member_are_rejected() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let mut cluster = Cluster::start(3).await;
@@ -167,14 +167,14 @@ async fn forged_raft_messages_from_non_member_are_rejected() {
         println!("node {number} rejected {:?}", refused.await);
     }
     drop(streams);
-    cluster.node(0).put_in_time(vault, "still", b"here").await;
+    cluster.node(0).put_with_retry(vault, "still", b"here").await;
     cluster.client().await.ensure_namespace("the directory takes commands").await.unwrap();
     // A forged entry in a log would crash the node at its next start.
     for number in 0..cluster.servers.len() {
         cluster.servers[number].kill();
         cluster.resume(number).await;
     }
-    cluster.node(1).put_in_time(vault, "and", b"well").await;
+    cluster.node(1).put_with_retry(vault, "and", b"well").await;
     assert_alike(&cluster, &[vault]).await;
 }
 
@@ -281,7 +281,7 @@ mod wire {
                 // A corrupted byte may be lost with its connection, so repeat until one is detected.
                 eventually("the corruption is detected", async || {
                     *cable.0.lock() = Some(damage);
-                    near.put_in_time(vault, key, value).await;
+                    near.put_with_retry(vault, key, value).await;
                     let now = noticed().await;
                     if now > before { Ok(()) } else { Err((number, now)) }
                 })

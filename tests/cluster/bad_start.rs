@@ -11,16 +11,16 @@ use super::harness::*;
 use super::unknown_peers::hello;
 
 /// Starts a server that is expected to exit, and returns its output.
-async fn refusal_to_start(spec: ServerSpec) -> String {
+async fn startup_error(spec: ServerSpec) -> String {
     refusal_of(&mut Server::start(spec).unwrap()).await
 }
 
 /// Bootstraps a separate single-node cluster in a subdirectory of the test.
-async fn founded_alone(cluster: &Cluster, name: &str) -> Server {
+async fn bootstrap_separate_cluster(cluster: &Cluster, name: &str) -> Server {
     let root = cluster.directory(name);
     let spec = plan(server_program(), &root, 1).unwrap().remove(0);
     let mut server = Server::start(spec).unwrap();
-    server.wait_ready(READY_TIME_MAX).await.unwrap();
+    server.wait_ready(READY_TIMEOUT).await.unwrap();
     server
 }
 
@@ -48,21 +48,21 @@ async fn data_directory_is_bound_to_one_process_and_name() {
     let vault = cluster.vaults("locked", 1).await[0];
     let mut second = cluster.spare("second");
     second.data_dir.clone_from(&cluster.servers[0].spec().data_dir);
-    let said = refusal_to_start(second).await;
+    let said = startup_error(second).await;
     assert!(said.contains("data directory is in use by another server"), "{said}");
     cluster.assert_ready().await;
     cluster.node(0).put(vault, "still", b"here").await.unwrap();
     let own = cluster.servers[0].spec().name.clone();
     let mut twin = cluster.spare("twin");
     twin.name.clone_from(&own);
-    let said = refusal_to_start(twin).await;
+    let said = startup_error(twin).await;
     assert!(said.contains("NAME_TAKEN"), "{said}");
     cluster.assert_ready().await;
 
     cluster.servers[0].kill();
     let mut renamed = cluster.servers[0].spec().clone();
     renamed.name = "renamed".to_owned();
-    let said = refusal_to_start(renamed).await;
+    let said = startup_error(renamed).await;
     assert!(said.contains(&format!("belongs to the node named {own}")), "{said}");
 
     let identity = cluster.servers[0].spec().data_dir.join("ledger.identity");
@@ -70,7 +70,7 @@ async fn data_directory_is_bound_to_one_process_and_name() {
     let newer = written.replacen(" 1 ", " 2 ", 1);
     assert_ne!(newer, written, "{written}");
     std::fs::write(&identity, newer).unwrap();
-    let said = refusal_to_start(cluster.servers[0].spec().clone()).await;
+    let said = startup_error(cluster.servers[0].spec().clone()).await;
     assert!(said.contains("format version 2") && said.contains("only up to 1"), "{said}");
     std::fs::write(&identity, written).unwrap();
     cluster.resume(0).await;
@@ -84,12 +84,12 @@ fn id(digits: &str) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_different_clusters_reject_each_other() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("here", 1).await[0];
-    let mut other = founded_alone(&cluster, "other").await;
+    let mut other = bootstrap_separate_cluster(&cluster, "other").await;
     let home = cluster.servers[0].address();
     let ours = cluster.node(0).status().await.unwrap().node.unwrap();
     let theirs = Node::at(&other.address()).status().await.unwrap().node.unwrap();
@@ -121,19 +121,19 @@ async fn nodes_of_different_clusters_reject_each_other() {
     let mut between = cluster.spare("between");
 
     between.peers = vec![home.clone(), other.address()];
-    let said = refusal_to_start(between).await;
+    let said = startup_error(between).await;
     assert!(said.contains("two clusters"), "{said}");
 
     // A data directory of the other cluster, with our nodes as peers.
     other.kill();
     let mut misplaced = other.spec().clone();
     misplaced.peers = vec![home.clone()];
-    let said = refusal_to_start(misplaced).await;
+    let said = startup_error(misplaced).await;
     let (found, expected) = (&theirs.cluster_id, &ours.cluster_id);
     let reported = format!("belongs to cluster {found}, the peers to cluster {expected}");
     assert!(said.contains(&reported), "{said}");
     other.resume().unwrap();
-    other.wait_ready(READY_TIME_MAX).await.unwrap();
+    other.wait_ready(READY_TIMEOUT).await.unwrap();
     cluster.assert_ready().await;
     cluster.node(0).put(vault, "k", b"v").await.unwrap();
 }

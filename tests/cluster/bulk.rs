@@ -147,7 +147,7 @@ async fn export_of(
 }
 
 /// An export reads a single height despite concurrent writes, and can be resumed on another node.
-async fn an_export_is_of_one_height(bench: &Bench) {
+async fn export_reads_a_single_height(bench: &Bench) {
     let vault = bench.vaults[4];
     let node = bench.cluster.node(0);
     for part in 0..3 {
@@ -252,7 +252,7 @@ async fn export_and_import_preserve_vault_contents() {
     let bench = Bench::start(6).await;
     round_trip(&bench).await;
     bad_lines_are_reported(&bench).await;
-    an_export_is_of_one_height(&bench).await;
+    export_reads_a_single_height(&bench).await;
     imports_are_checked(&bench).await;
 }
 
@@ -271,7 +271,10 @@ async fn import_survives_cli_and_leader_kill() {
         assert!(bench.has("many.csv.ledger-import"), "the import finished before it was killed");
     }
     let done = bench.tool.json(&line);
-    assert!(done["items_sent"].as_u64().unwrap() < MANY as u64, "the import did not resume: {done}");
+    assert!(
+        done["items_sent"].as_u64().unwrap() < MANY as u64,
+        "the import did not resume: {done}"
+    );
     assert_eq!(contents(&bench.client, bench.vaults[0]).await.1, wanted);
     assert_eq!(bench.transactions(0).await, MANY / CHUNK_ITEMS, "each chunk once");
 

@@ -304,7 +304,11 @@ async fn force_gc_removes_expired_entities_in_scope() {
         assert_eq!(found(*vault).await, left);
         assert_eq!(force_gc(node, asked).await.expired_count, 0, "nothing is left to remove");
     }
-    assert_eq!(found(vaults[3]).await.len() as u64, COUNT + 2, "a vault outside the scope was changed");
+    assert_eq!(
+        found(vaults[3]).await.len() as u64,
+        COUNT + 2,
+        "a vault outside the scope was changed"
+    );
     // A namespace including its own entities, then the whole cluster. Deleted vaults are skipped.
     let (namespace_id, _) = wire(other);
     let reported = force_gc(&node, v1::ForceGcRequest { namespace_id, vault_id: None }).await;

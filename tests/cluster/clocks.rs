@@ -31,7 +31,7 @@ async fn probed(cluster: &Cluster, number: usize) -> (u16, String) {
 
 /// Waits for a report from the node whose clock is two hours behind. If its reports were ignored, it would lose its
 /// replicas.
-async fn its_reports_still_count(cluster: &Cluster) {
+async fn assert_skewed_node_still_reports(cluster: &Cluster) {
     eventually("the clock is behind", async || {
         let text = cluster.metrics(VICTIM).await;
         let mut skews = text.lines().filter(|line| line.starts_with("ledger_clock_skew_seconds{"));
@@ -91,7 +91,7 @@ async fn clock_skew_removes_leadership_until_corrected() {
     // It may have been elected while both others were stalled, and leads such a shard until it retries the transfer.
     wait_leading(&victim, false).await;
     points.set(&format!("clock::wall_step_ms=return({})\n", -2 * STEP_MS)).await;
-    its_reports_still_count(&cluster).await;
+    assert_skewed_node_still_reports(&cluster).await;
 
     points.set("").await;
     until("the node is ready again", || probed(&cluster, VICTIM), |(code, _)| *code == 200).await;
@@ -136,7 +136,10 @@ async fn clock_jump_between_retries_preserves_deduplication() {
         assert_eq!(written(&node, &transfer).await, first, "{name}: a retry afterwards");
         for node in cluster.nodes() {
             assert_eq!(node.read(vault, "balance").await.unwrap().unwrap(), b"2");
-            assert!(node.read(vault, "grant").await.unwrap().is_some(), "{name}: the entity expired early");
+            assert!(
+                node.read(vault, "grant").await.unwrap().is_some(),
+                "{name}: the entity expired early"
+            );
         }
         cluster.wait_metric(VICTIM, "ledger_clock_is_off", |is_off| is_off == 0.0).await;
     }

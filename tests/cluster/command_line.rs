@@ -7,7 +7,7 @@ use ledger_tests::{repository_file, tool_program};
 use serde_json::Value;
 
 use super::harness::*;
-use super::unwritable::what_cannot_be_written_is_said;
+use super::unwritable::output_errors_are_reported;
 
 const GRANT: &str = "document:7#viewer@user:alice";
 
@@ -166,11 +166,15 @@ fn resources_and_deletions(tool: &Tool) {
     assert_eq!(listed[0]["status"], "deleted");
     tool.says("namespace delete short-lived --yes");
     tool.refuses("namespace get short-lived", 1, &["NAMESPACE_NOT_FOUND"]);
-    tool.refuses("get -n never-there --key a", 1, &["does not exist (verified against the cluster metadata)"]);
+    tool.refuses(
+        "get -n never-there --key a",
+        1,
+        &["does not exist (verified against the cluster metadata)"],
+    );
 }
 
 /// Checks receipts, checkpoints, verified lists and histories, and verifies saved proofs offline.
-fn the_past_is_proved(tool: &Tool) {
+fn historical_proofs_verify(tool: &Tool) {
     let place = "-n acme -v 1";
     let written = tool.json(&format!("put {place} --key colour --value grey"));
     let (height, tx) = (written["height"].as_u64().unwrap(), written["tx_id"].as_str().unwrap());
@@ -202,7 +206,7 @@ fn the_past_is_proved(tool: &Tool) {
     assert!(lines[0].contains("grey") && lines[1].contains("blue"), "{history}");
     assert!(lines[2].contains("created the key"), "{history}");
 
-    a_deleted_key_has_a_history(tool, place);
+    deleted_key_has_history(tool, place);
     let offline = Tool::offline(&tool.folder);
     let said = offline.says("--trust cluster.trust verify write.proof");
     assert!(said.contains(tx) && said.contains(r#"set entity "colour""#), "{said}");
@@ -211,7 +215,7 @@ fn the_past_is_proved(tool: &Tool) {
 }
 
 /// The history of a deleted key is shown; a key that never existed has none.
-fn a_deleted_key_has_a_history(tool: &Tool, place: &str) {
+fn deleted_key_has_history(tool: &Tool, place: &str) {
     for (key, value) in [("taste", "sweet"), ("taste", "sour")] {
         tool.says(&format!("put {place} --key {key} --value {value}"));
     }
@@ -258,7 +262,7 @@ fn proofs_are_checked_offline(tool: &Tool) {
 }
 
 /// The independent Python verifier accepts the saved proofs and rejects modified ones.
-fn the_second_verifier_reads_what_was_saved(tool: &Tool) {
+fn python_verifier_checks_saved_proofs(tool: &Tool) {
     let Some(python) = ledger_test_support::verifier_python("Python verifier") else { return };
     let place = "-n acme -v 1";
     let past = format!("get {place} --key colour --at-height 2 --save-proof past.proof");
@@ -319,9 +323,9 @@ async fn cli_works_end_to_end() {
     writes_and_reads(&tool);
     resources_and_deletions(&tool);
     proofs_are_checked_offline(&tool);
-    the_past_is_proved(&tool);
-    the_second_verifier_reads_what_was_saved(&tool);
-    what_cannot_be_written_is_said(&tool);
+    historical_proofs_verify(&tool);
+    python_verifier_checks_saved_proofs(&tool);
+    output_errors_are_reported(&tool);
     nodes_are_shown(&tool, &["ready", "ready", "ready"]);
     let line = "workload run --op write --clients 4 --vault-count 2 --duration 1s --warmup 100ms";
     let workload: Value = serde_json::from_str(&tool.says(line)).unwrap();

@@ -141,7 +141,7 @@ fn assert_mixed<T>(answer: Result<T, Status>, contract: &str, last: u64) {
     assert_eq!((&*facts["contract"], &facts["last_sequence"]), (contract, &last.to_string()));
 }
 
-async fn counted_batches_are_taken_in_turn(nodes: &[Node], vault: VaultRef) {
+async fn sequenced_batches_commit_in_order(nodes: &[Node], vault: VaultRef) {
     use v1::batch_write_response::Result::{Error, Success};
     for (number, value) in [(1, b"1"), (2, b"2")] {
         let node = &nodes[number as usize];
@@ -206,7 +206,11 @@ async fn chain(node: &Node, vault: VaultRef, height: u64) -> Vec<(BlockHeader, V
         let reported = node.reads().get_block(request).await.unwrap().into_inner().block.unwrap();
         let wire_header = reported.header.unwrap();
         let header = BlockHeader::decode(&wire_header.canonical).unwrap();
-        assert_eq!(block::header(&wire_header), Ok(header), "the decoded header fields match the canonical bytes");
+        assert_eq!(
+            block::header(&wire_header),
+            Ok(header),
+            "the decoded header fields match the canonical bytes"
+        );
         assert_eq!((header.vault, header.height), (vault, height));
         let previous = blocks.last().map_or(Digest::ZERO, |(before, _)| before.block_hash());
         assert_eq!(header.previous_hash, previous, "height {height}");
@@ -239,7 +243,7 @@ async fn block_range(
 }
 
 /// Block ranges match single-block requests, are truncated at the response size limit, and have no gaps.
-async fn ranges_hold_the_blocks(nodes: &[Node], vault: VaultRef) {
+async fn block_ranges_match_single_blocks(nodes: &[Node], vault: VaultRef) {
     let large = vec![7; 1 << 20];
     for number in 0..10 {
         nodes[0].write(vault, vec![set(&format!("large/{number}"), &large)]).await;
@@ -254,7 +258,10 @@ async fn ranges_hold_the_blocks(nodes: &[Node], vault: VaultRef) {
         }
         let whole = block_range(node, vault, (0, u64::MAX)).await.unwrap();
         assert_eq!(whole.current_tip, tip);
-        assert!((whole.blocks.len() as u64) < tip, "ten 1 MiB blocks exceed the response size limit");
+        assert!(
+            (whole.blocks.len() as u64) < tip,
+            "ten 1 MiB blocks exceed the response size limit"
+        );
         // Not every node knows a block's proposer, so compare only the content.
         let held = |block: &v1::Block| {
             (block.header.as_ref().unwrap().canonical.clone(), block.transactions.clone())
@@ -275,7 +282,7 @@ async fn ranges_hold_the_blocks(nodes: &[Node], vault: VaultRef) {
     }
 }
 
-async fn blocks_prove_what_they_hold(nodes: &[Node], vault: VaultRef) {
+async fn transaction_proofs_match_blocks(nodes: &[Node], vault: VaultRef) {
     let written = proved_writes(nodes, vault).await;
     let height = written.iter().map(|success| success.block_height).max().unwrap();
     let expected = chain(&nodes[0], vault, height).await;
@@ -317,8 +324,8 @@ async fn all_nodes_serve_the_same_contents() {
         let client = client(vec![cluster.servers[number].address()], &directory).await;
         expired_entities_count_as_absent(node, &client, (vaults[1], number)).await;
     }
-    counted_batches_are_taken_in_turn(&nodes, vaults[2]).await;
-    blocks_prove_what_they_hold(&nodes, vaults[3]).await;
-    ranges_hold_the_blocks(&nodes, vaults[3]).await;
+    sequenced_batches_commit_in_order(&nodes, vaults[2]).await;
+    transaction_proofs_match_blocks(&nodes, vaults[3]).await;
+    block_ranges_match_single_blocks(&nodes, vaults[3]).await;
     cluster.assert_ready().await;
 }

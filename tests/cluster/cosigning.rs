@@ -51,13 +51,20 @@ async fn checkpoint_is_cosigned_by_quorum_with_one_voter_paused() {
     };
     for number in 0..3 {
         let node = cluster.node(number);
-        let height = node.put_in_time(vault, "key", &[number as u8]).await;
+        let height = node.put_with_retry(vault, "key", &[number as u8]).await;
         let note = fresh_note(&node, vault).await;
-        assert!(note.checkpoint().unwrap().size > height, "the checkpoint covers the acknowledged write");
+        assert!(
+            note.checkpoint().unwrap().size > height,
+            "the checkpoint covers the acknowledged write"
+        );
         let counted = count(&note).unwrap_or_else(|error| panic!("{error}: {note:?}"));
         assert!(counted.keys >= 2, "{counted:?}");
         let lines = note.signatures.len();
-        assert_eq!(lines, counted.keys + 1, "expected the log signature and only valid cosignatures: {note:?}");
+        assert_eq!(
+            lines,
+            counted.keys + 1,
+            "expected the log signature and only valid cosignatures: {note:?}"
+        );
     }
     // Every voter receives cosign requests, so each eventually signs something.
     for number in 0..3 {
@@ -74,7 +81,7 @@ async fn checkpoint_is_cosigned_by_quorum_with_one_voter_paused() {
     for stopped in 0..3 {
         cluster.signal(&[stopped], Signal::STOP);
         let node = cluster.node((stopped + 1) % 3);
-        node.put_in_time(vault, "key", b"while one hangs").await;
+        node.put_with_retry(vault, "key", b"while one hangs").await;
         let note = fresh_note(&node, vault).await;
         let counted = count(&note).unwrap_or_else(|error| panic!("{error}: {note:?}"));
         assert_eq!(counted.keys, 2, "{counted:?}");
@@ -90,7 +97,7 @@ async fn checkpoint_of_busy_vault_is_signed_without_retry() {
     // Leave only one follower, so that it must cosign.
     cluster.servers[2].kill();
     let node = cluster.node(0);
-    node.put_in_time(vault, "key", b"first").await;
+    node.put_with_retry(vault, "key", b"first").await;
     let mut load = Load::start(&cluster.client().await, &[vault], 4);
     for _ in 0..5 {
         let request = v1::GetCheckpointRequest { fresh: true, ..about(vault) };
@@ -108,7 +115,7 @@ async fn proved(reader: &Client, vault: VaultRef) -> Result<usize, ClientError> 
     Ok(answer.proved.block.counted.keys)
 }
 
-async fn proved_in_time(reader: &Client, vault: VaultRef) -> usize {
+async fn proved_with_retry(reader: &Client, vault: VaultRef) -> usize {
     eventually("a proved answer", async || proved(reader, vault).await).await
 }
 
@@ -118,10 +125,10 @@ async fn checkpoint_threshold_all_requires_every_voter() {
     let vault = cluster.vaults("unanimous", 1).await[0];
     let bundle = bundle(&cluster).await;
     assert_eq!((bundle.threshold, bundle.required(3)), (Threshold::Fixed(3), 3));
-    cluster.node(0).put_in_time(vault, "key", b"all there").await;
+    cluster.node(0).put_with_retry(vault, "key", b"all there").await;
     let reader = client(cluster.addresses(), &cluster.directory("strict")).await;
     let reader = reader.with_deadline(Duration::from_secs(4));
-    assert_eq!(proved_in_time(&reader, vault).await, 3);
+    assert_eq!(proved_with_retry(&reader, vault).await, 3);
 
     // With this bundle, a checkpoint that lacks one of the three cosignatures is invalid.
     let note = fresh_note(&cluster.node(0), vault).await;
@@ -137,7 +144,7 @@ async fn checkpoint_threshold_all_requires_every_voter() {
     // With one node down, writes continue, but nothing new can be proved.
     cluster.servers[2].kill();
     let node = cluster.node(0);
-    node.put_in_time(vault, "key", b"one is away").await;
+    node.put_with_retry(vault, "key", b"one is away").await;
     let request = v1::GetCheckpointRequest { fresh: true, ..about(vault) };
     let ask = async || node.ledger().get_checkpoint(request).await;
     let expected = (Code::Unavailable, "NOT_COSIGNED".to_owned());
@@ -149,7 +156,7 @@ async fn checkpoint_threshold_all_requires_every_voter() {
     assert!(matches!(error, ClientError::DeadlineExceeded { .. }), "{error:?}");
     assert_eq!(error.reason(), Some(&ClientReason::NotCosigned), "{error:?}");
     cluster.resume(2).await;
-    assert_eq!(proved_in_time(&reader, vault).await, 3);
+    assert_eq!(proved_with_retry(&reader, vault).await, 3);
 }
 
 /// A cosign request to node 0, sent as node 1.
@@ -207,15 +214,15 @@ impl CosignCase {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_cosigns_only_its_own_history() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let cluster = Cluster::start(3).await;
     let vault = cluster.vaults("refused", 1).await[0];
     let node = cluster.node(0);
-    node.put_in_time(vault, "key", b"earlier").await;
+    node.put_with_retry(vault, "key", b"earlier").await;
     let earlier = fresh_note(&node, vault).await.checkpoint().unwrap();
-    node.put_in_time(vault, "key", b"now").await;
+    node.put_with_retry(vault, "key", b"now").await;
     let tip = fresh_note(&node, vault).await.checkpoint().unwrap();
     let asking = CosignCase::of(&cluster, vault, &tip).await;
     let before = now_seconds();
@@ -264,7 +271,7 @@ async fn checkpoint_without_quorum_is_not_served() {
     let cluster = Cluster::start_with(3, &[("FAILPOINTS", "cosign::answer=return")]).await;
     let vault = cluster.vaults("alone", 1).await[0];
     let node = cluster.node(0);
-    node.put_in_time(vault, "key", b"value").await;
+    node.put_with_retry(vault, "key", b"value").await;
     let request = v1::GetCheckpointRequest { fresh: true, ..about(vault) };
     let refused = async || match node.ledger().get_checkpoint(request).await {
         Ok(answer) => panic!("one node made {:?}", answer.into_inner()),

@@ -46,7 +46,7 @@ async fn crash_at_any_step_loses_no_acknowledged_write() {
             assert!(log.contains(step), "{step}: {}", server.log_tail());
             set_variable(server.spec_mut(), POINTS, None);
             server.resume().unwrap();
-            server.wait_ready(READY_TIME_MAX).await.unwrap();
+            server.wait_ready(READY_TIMEOUT).await.unwrap();
             load.wait_more(3).await;
         }
     }

@@ -121,7 +121,7 @@ async fn sst_bit_flip_rebuilds_replica_without_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_corrupt_snapshot_source_transfers_leadership() {
     let without_scrub = ("LEDGER_SCRUB_BYTES_PER_SECOND", "0");
-    let settings = [SOON_GONE, SHORT_TICK, ("LEDGER_SHARDS", "1"), without_scrub];
+    let settings = [SHORT_SILENCE_TIMEOUT, SHORT_TICK, ("LEDGER_SHARDS", "1"), without_scrub];
     let (mut cluster, client, vaults) = written(&settings, 1).await;
     let leader = eventually("the preferred replica leads", || async {
         write(&client, vaults[0], KEYS, b"awake".to_vec()).await;
@@ -148,7 +148,7 @@ async fn leader_with_corrupt_snapshot_source_transfers_leadership() {
     // Another node loses its disk: its replica can only be restored from the remaining one.
     let lost = (leader + 1) % 3;
     cluster.start_empty(lost);
-    cluster.servers[lost].wait_ready(READY_TIME_MAX).await.unwrap();
+    cluster.servers[lost].wait_ready(READY_TIMEOUT).await.unwrap();
     eventually("the new replica votes", || async {
         for node in cluster.nodes() {
             let shards = node.shards().await?;
@@ -201,7 +201,7 @@ async fn descriptor_exhaustion_stalls_shards_without_marking_corruption() {
     let count = async || shortages(&cluster.servers[0]);
     until("its shards wait", count, |count| *count > before).await;
     points.set("").await;
-    cluster.servers[0].wait_ready(READY_TIME_MAX).await.unwrap();
+    cluster.servers[0].wait_ready(READY_TIMEOUT).await.unwrap();
     assert_alike(&cluster, &vaults).await;
     for name in ["ledger_replicas_damaged", "ledger_replicas_rebuilt_total"] {
         assert_eq!(cluster.metric(0, name).await, 0.0, "{name}");

@@ -72,7 +72,7 @@ async fn watch(node: &Node, vault: VaultRef) -> tonic::Streaming<v1::BlockAnnoun
     blocks
 }
 
-pub(crate) async fn is_not_made_again(node: &Node, vault: VaultRef, reason: &str) {
+pub(crate) async fn assert_cannot_be_recreated(node: &Node, vault: VaultRef, reason: &str) {
     assert_gone(node.admin().create_vault(naming(vault)).await, reason);
 }
 
@@ -107,7 +107,7 @@ async fn deleted_vault_is_rejected_permanently_on_all_nodes() {
         let all = [(1, v1::VaultStatus::Deleted), (2, v1::VaultStatus::Active)];
         assert_eq!(listed(node, namespace, true).await, all);
         is_refused(node, gone, "VAULT_DELETED").await;
-        is_not_made_again(node, gone, "VAULT_DELETED").await;
+        assert_cannot_be_recreated(node, gone, "VAULT_DELETED").await;
         assert_eq!(delete_vault(node, gone).await.unwrap(), first, "deletion is idempotent");
         let mut health = HealthServiceClient::new(node.channel.clone());
         assert_gone(health.check(naming(gone)).await, "VAULT_DELETED");
@@ -117,7 +117,7 @@ async fn deleted_vault_is_rejected_permanently_on_all_nodes() {
     cluster.kill_all();
     cluster.resume_all().await;
     for node in cluster.nodes() {
-        node.put_in_time(stays, "c", b"1").await;
+        node.put_with_retry(stays, "c", b"1").await;
         is_refused(&node, gone, "VAULT_DELETED").await;
     }
 }
@@ -172,8 +172,12 @@ async fn namespace_deletion_requires_no_vaults_and_frees_name() {
         for of in [own, vault] {
             is_refused(node, of, "NAMESPACE_DELETED").await;
         }
-        is_not_made_again(node, VaultRef { namespace, vault: VaultId(7) }, "NAMESPACE_DELETED")
-            .await;
+        assert_cannot_be_recreated(
+            node,
+            VaultRef { namespace, vault: VaultId(7) },
+            "NAMESPACE_DELETED",
+        )
+        .await;
         assert_eq!(delete_namespace(node, namespace).await.unwrap(), first);
         for (lookup, reason) in [
             (Lookup::NamespaceId(namespace.into()), "NAMESPACE_DELETED"),

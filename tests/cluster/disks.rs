@@ -103,7 +103,7 @@ pub(super) async fn write_until_full(node: &Node, vault: VaultRef) -> usize {
             Err(status) => status,
         };
         if status.code() == Code::Unavailable || status.code() == Code::Unknown {
-            node.put_in_time(vault, &format!("key-{number}"), &value(number)).await;
+            node.put_with_retry(vault, &format!("key-{number}"), &value(number)).await;
             continue;
         }
         assert_eq!(why(&status), (Code::ResourceExhausted, "DISK_SPACE_LOW".to_owned()));
@@ -148,7 +148,8 @@ async fn full_disks_reject_only_new_data() {
     .await;
 
     disks.iter().for_each(|disk| disk.grow(3 * DISK_MEBIBYTES));
-    eventually("new data is accepted again", async || node.put(vault, "more", &value(0)).await).await;
+    eventually("new data is accepted again", async || node.put(vault, "more", &value(0)).await)
+        .await;
     for number in 2..written {
         let found = node.read(vault, &format!("key-{number}")).await.unwrap();
         assert!(found == Some(value(number)), "key-{number} is not what was written");
@@ -164,7 +165,7 @@ async fn full_disk_transfers_leadership_without_crash() {
     disks[victim].fill();
     wait_leading(&node, false).await;
     for vault in &vaults {
-        other.put_in_time(*vault, "key", b"written").await;
+        other.put_with_retry(*vault, "key", b"written").await;
     }
     // The node can also start with only its reserved space.
     assert!(cluster.servers[victim].process_id().is_some(), "the node runs");
@@ -200,7 +201,7 @@ async fn slow_disk_transfers_leadership() {
     // The node notices a slow disk when it writes to it.
     let led_after_writes = async || {
         for vault in &vaults {
-            cluster.node((victim + 1) % 3).put_in_time(*vault, "key", b"value").await;
+            cluster.node((victim + 1) % 3).put_with_retry(*vault, "key", b"value").await;
         }
         led(&node).await
     };
@@ -209,7 +210,7 @@ async fn slow_disk_transfers_leadership() {
     assert!(text.contains("ledger_leadership_obstacle{reason=\"slow_disk\"} 1"), "{text}");
     // Leadership does not return, although this node is the preferred leader of some shards.
     for vault in vaults.iter().cycle().take(40) {
-        cluster.node((victim + 1) % 3).put_in_time(*vault, "key", b"value").await;
+        cluster.node((victim + 1) % 3).put_with_retry(*vault, "key", b"value").await;
         assert_eq!(led(&node).await.unwrap(), 0, "a shard came back to the slow disk");
     }
 }

@@ -22,22 +22,10 @@ const ELSEWHERE: [(&str, &str); 20] = [
     ),
     ("ledger-admin access disable --data-dir /data", "authorization_enforces_grants"),
     ("ledger-admin certs dev certs", "authorization_enforces_grants"),
-    (
-        "ledger-cli vault move 7/3 --shard 9 --dry-run",
-        "relocation_survives_loss_of_system_leader",
-    ),
-    (
-        "ledger-cli vault move 7/3 --shard 9 --wait",
-        "relocation_survives_loss_of_system_leader",
-    ),
-    (
-        "ledger-admin recover-quorum --lost NODES",
-        "quorum_recovery_resumes_cluster_from_last_node",
-    ),
-    (
-        "ledger-admin recover-quorum --lost 1,2",
-        "quorum_recovery_resumes_cluster_from_last_node",
-    ),
+    ("ledger-cli vault move 7/3 --shard 9 --dry-run", "relocation_survives_loss_of_system_leader"),
+    ("ledger-cli vault move 7/3 --shard 9 --wait", "relocation_survives_loss_of_system_leader"),
+    ("ledger-admin recover-quorum --lost NODES", "quorum_recovery_resumes_cluster_from_last_node"),
+    ("ledger-admin recover-quorum --lost 1,2", "quorum_recovery_resumes_cluster_from_last_node"),
     (
         "ledger-admin recover-quorum --lost 1,2 --confirm CLUSTER_ID",
         "quorum_recovery_resumes_cluster_from_last_node",
@@ -46,10 +34,7 @@ const ELSEWHERE: [(&str, &str); 20] = [
         "ledger-cli node decommission 3 4 --wait --yes",
         "decommissioned_nodes_rejoin_with_old_data_directories",
     ),
-    (
-        "ledger-cli node drain 2 --wait",
-        "shutdown_of_several_nodes_waits_until_shards_keep_quorum",
-    ),
+    ("ledger-cli node drain 2 --wait", "shutdown_of_several_nodes_waits_until_shards_keep_quorum"),
     (
         "ledger-cli node drain NAME --wait",
         "shutdown_of_several_nodes_waits_until_shards_keep_quorum",
@@ -60,19 +45,10 @@ const ELSEWHERE: [(&str, &str); 20] = [
     ),
     ("ledger-cli shard split S --into K", "shard_split_and_merge_under_load"),
     ("ledger-cli shard remove S --into X", "shard_split_and_merge_under_load"),
-    (
-        "ledger-cli vault move NS/V --shard X",
-        "vault_move_resumes_or_aborts_at_every_step",
-    ),
+    ("ledger-cli vault move NS/V --shard X", "vault_move_resumes_or_aborts_at_every_step"),
     ("ledger-cli snapshot restore snapshot.tar.gz", "restore_rebuilds_lost_cluster_with_history"),
-    (
-        "ledger-cli vault delete -n NAMESPACE -v VAULT",
-        "cli_works_end_to_end",
-    ),
-    (
-        "ledger-cli namespace delete NAMESPACE",
-        "cli_works_end_to_end",
-    ),
+    ("ledger-cli vault delete -n NAMESPACE -v VAULT", "cli_works_end_to_end"),
+    ("ledger-cli namespace delete NAMESPACE", "cli_works_end_to_end"),
 ];
 
 /// A shell with its own working directory and the binaries in `PATH`.

@@ -136,7 +136,11 @@ fn older_program() -> PathBuf {
         return server_program().to_owned();
     };
     let is_usable = program.is_absolute() && program.is_file();
-    assert!(is_usable, "{OLDER_VARIABLE}={} is not an absolute path to a binary", program.display());
+    assert!(
+        is_usable,
+        "{OLDER_VARIABLE}={} is not an absolute path to a binary",
+        program.display()
+    );
     program
 }
 

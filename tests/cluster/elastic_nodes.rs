@@ -4,7 +4,7 @@
 use std::future::Future;
 
 use ledger::test_hooks::PLANNER_SPEED_VARIABLE;
-use ledger_cli::replicas::wait_level;
+use ledger_cli::replicas::wait_converged;
 use ledger_client::{TrustSource, VerifiedOptions};
 use ledger_types::StateKey;
 use serde_json::Value;
@@ -91,7 +91,7 @@ pub(super) async fn assert_kept(cluster: &Cluster, acknowledged: AcknowledgedWri
             if holders.len() == 3 { Ok(holders) } else { Err(holders.len()) }
         })
         .await;
-        wait_level(&holders, &[vault], WAIT_MAX).await.unwrap();
+        wait_converged(&holders, &[vault], WAIT_MAX).await.unwrap();
         assert_held(&holders, &AcknowledgedWrites::from([(vault, written)])).await;
     }
 }
@@ -108,7 +108,7 @@ async fn assert_verified(client: &Client, vault: VaultRef) {
     answer.unwrap_or_else(|error| panic!("failed to verify the first write: {error}"));
 }
 
-async fn replace_founders(cluster: &mut Cluster) {
+async fn replace_initial_members(cluster: &mut Cluster) {
     for newcomer in ["4", "5"] {
         cluster.add(newcomer, &[SPEED]).await;
     }
@@ -138,7 +138,7 @@ async fn hold_copies(tool: &Tool, points: &Points, name: &str) {
 }
 
 /// A node that is lost while it receives its first replicas can be removed, although no other node can take them.
-async fn lose_a_newcomer(cluster: &mut Cluster, client: &Client, lost: (&str, &str)) {
+async fn lose_joining_node(cluster: &mut Cluster, client: &Client, lost: (&str, &str)) {
     let (tool, points) = (Tool::of(cluster), Points::new());
     cluster.add("9", &[SPEED, lost, points.setting()]).await;
     hold_copies(&tool, &points, "9").await;
@@ -154,7 +154,7 @@ async fn lose_a_newcomer(cluster: &mut Cluster, client: &Client, lost: (&str, &s
 
 /// Kills the third node permanently during a vault move, after the source shard has released the vault and before the
 /// target has adopted it. A replacement node has joined by then.
-async fn lose_a_node_of_a_hand_over(
+async fn lose_node_during_vault_move(
     cluster: &mut Cluster,
     client: &Client,
     points: &Points,
@@ -181,7 +181,7 @@ async fn new_nodes_get_replicas_and_replace_all_initial_members() {
     let mut cluster = Cluster::start_with(3, &[SPEED]).await;
     let client = cluster.client().await;
     let vaults = cluster.vaults("growing", 4).await;
-    cluster.node(0).put_in_time(vaults[0], "kept", b"1").await;
+    cluster.node(0).put_with_retry(vaults[0], "kept", b"1").await;
     let tool = Tool::of(&cluster);
     let first_bundle = tool.folder.join("first.json");
     tool.json("--trust-on-first-use trust export first.json");
@@ -212,7 +212,7 @@ async fn new_nodes_get_replicas_and_replace_all_initial_members() {
     let acknowledged = load.finish().await;
 
     // Afterwards, none of the signers in the initial trust bundle is left.
-    replace_founders(&mut cluster).await;
+    replace_initial_members(&mut cluster).await;
     assert_kept(&cluster, acknowledged).await;
     assert_verified(&verifier(&cluster, &first_bundle).await, vaults[0]).await;
 }
@@ -247,7 +247,7 @@ async fn decommissioned_nodes_rejoin_with_old_data_directories() {
 
     for server in &mut cluster.servers[3..] {
         server.resume().unwrap();
-        server.wait_ready(READY_TIME_MAX).await.unwrap();
+        server.wait_ready(READY_TIMEOUT).await.unwrap();
     }
     // Raising the factor adds replicas immediately, whereas rebalancing would wait for the shards' cooldown.
     change_factor(&tool, &client).await;
@@ -269,7 +269,10 @@ async fn shutdown_of_several_nodes_waits_until_shards_keep_quorum() {
     let vaults = cluster.vaults("ended", 4).await;
     let tool = Tool::of(&cluster);
     // Put two of the three replicas of each shard on the last two nodes.
-    placed("the new nodes can take the replicas", || async { tool.try_json("node drain 1 2 --wait") }).await;
+    placed("the new nodes can take the replicas", || async {
+        tool.try_json("node drain 1 2 --wait")
+    })
+    .await;
     wait_three_voters(&client, &["1", "2"]).await;
     tool.json("node drain 1 2 --off");
 
@@ -306,9 +309,9 @@ async fn lost_node_replicas_are_replaced() {
     let client = cluster.client().await;
     let vaults = cluster.vaults("repaired", 2).await;
     let mut load = Load::start(&client, &vaults, 1);
-    lose_a_newcomer(&mut cluster, &client, lost).await;
+    lose_joining_node(&mut cluster, &client, lost).await;
     load.wait_more(5).await;
-    Box::pin(lose_a_node_of_a_hand_over(&mut cluster, &client, &points, (vaults[0], lost))).await;
+    Box::pin(lose_node_during_vault_move(&mut cluster, &client, &points, (vaults[0], lost))).await;
     load.wait_more(5).await;
     wait_three_voters(&client, &["2"]).await;
     let dead = nodes(&client).await.unwrap().into_iter().find(|node| node.name == "2").unwrap();

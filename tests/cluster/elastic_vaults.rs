@@ -45,7 +45,7 @@ async fn count(node: Node, vault: VaultRef, mut stop: mpsc::Receiver<()>) -> u64
     while stop.try_recv() == Err(mpsc::error::TryRecvError::Empty) {
         sequence += 1;
         let set = set("counter", sequence.to_string().as_bytes());
-        let write = counted_write(vault, "counter", sequence, set);
+        let write = sequenced_write(vault, "counter", sequence, set);
         let answer = eventually("the counter is written", async || {
             node.writes().write(write.clone()).await.map(tonic::Response::into_inner)
         });
@@ -120,12 +120,12 @@ async fn vault_move_resumes_or_aborts_at_every_step() {
     // The target's leader falsely claims to have adopted the vault. Trusting it would leave the vault without an owner.
     points.set("handover::adopted_by_nobody=1*return").await;
     move_to(&client, &[vault], shards[(STEPS.len() + 1) % 2]).await;
-    cluster.node(0).put_in_time(vault, "after", b"the lie").await;
+    cluster.node(0).put_with_retry(vault, "after", b"the lie").await;
     move_to(&client, &[vault], shards[STEPS.len() % 2]).await;
     // The same for a false claim to have written a vault's genesis block.
     points.set("vaults::made_by_nobody=1*return").await;
     let made = cluster.vaults("made", 1).await[0];
-    cluster.node(0).put_in_time(made, "key", b"1").await;
+    cluster.node(0).put_with_retry(made, "key", b"1").await;
     points.set("").await;
     let [here, there] = [STEPS.len() % 2, (STEPS.len() + 1) % 2].map(|number| shards[number]);
     points.set("handover::confirm=return").await;

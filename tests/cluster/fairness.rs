@@ -24,7 +24,7 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 use tonic_types::StatusExt as _;
 
-use super::attacks::attacker::forged_pass;
+use super::attacks::attacker::forged_token;
 use super::harness::*;
 use super::unknown_peers::member_pass;
 
@@ -95,7 +95,7 @@ fn posing<T>(message: T, pass: &str) -> Request<T> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_posing_as_node_is_rate_limited() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let environment = [("LEDGER_NAMESPACE_OPERATIONS_PER_SECOND", "50"), ("LEDGER_SHARDS", "1")];
@@ -103,7 +103,7 @@ async fn client_posing_as_node_is_rate_limited() {
     let vault = cluster.vaults("busy", 1).await[0];
     let node = cluster.node(0);
     let write = |number: usize| write_request(vault, vec![set(&format!("k{number}"), b"1")]);
-    let made_up = forged_pass();
+    let made_up = forged_token();
     for pass in ["1", "1.1.1.x", made_up.as_str()] {
         let mut refused = None;
         // Far more than one second's quota, sent in less than the time that it would take.
@@ -122,7 +122,7 @@ async fn client_posing_as_node_is_rate_limited() {
 type Questions = JoinSet<Result<Response<internal::CosignResponse>, Status>>;
 
 /// Concurrently requests cosignatures for `questions` vaults that do not exist.
-pub(super) async fn ask_about_nothing(
+pub(super) async fn request_cosignatures_for_missing_vaults(
     node: &Node,
     pass: &MemberPass,
     questions: u64,
@@ -154,7 +154,8 @@ async fn cosign_requests_for_missing_vaults_leave_no_state() {
     let watched = async || cluster.metric(0, "ledger_vaults_watched").await;
     let before = watched().await;
     let pass = member_pass(&cluster, &cluster.servers[0].address()).await;
-    let mut asking = ask_about_nothing(&cluster.node(0), &pass, 500).await.unwrap();
+    let mut asking =
+        request_cosignatures_for_missing_vaults(&cluster.node(0), &pass, 500).await.unwrap();
     while let Some(answer) = asking.join_next().await {
         // Whichever way it is rejected, the request leaves no state behind.
         if let Ok(answer) = answer.unwrap() {
@@ -182,7 +183,7 @@ impl Writer<'_> {
 
     fn numbered(&self, sequence: u64) -> v1::WriteRequest {
         let value = self.secret.unwrap_or("none").as_bytes();
-        counted_write(self.vault, self.id, sequence, set(&sequence.to_string(), value))
+        sequenced_write(self.vault, self.id, sequence, set(&sequence.to_string(), value))
     }
 
     async fn write(&self, node: &Node, sequence: u64) -> Result<(), Status> {
@@ -241,10 +242,10 @@ async fn client_secret_protects_sequence_from_other_clients() {
     let published = Writer { vault, id: "engine-1", secret: None };
     published.write(&cluster.node(0), 1).await.unwrap();
     owner.write(&cluster.node(0), 10).await.unwrap();
-    the_rust_client_guards_its_name_by_default(&cluster, vault).await;
+    rust_client_guards_its_id_by_default(&cluster, vault).await;
 }
 
-async fn the_rust_client_guards_its_name_by_default(cluster: &Cluster, vault: VaultRef) {
+async fn rust_client_guards_its_id_by_default(cluster: &Cluster, vault: VaultRef) {
     let mut config = ClientConfig::new(cluster.addresses());
     config.client_id = "worker".to_owned();
     let client = Client::connect(config.clone()).await.unwrap();
@@ -356,7 +357,11 @@ mod held {
         assert_refused(importing.message().await, Code::ResourceExhausted, "IDLE_STREAM");
         let (_asks, outgoing) = mpsc::channel(1);
         let mut silent = reflection(&node, ReceiverStream::new(outgoing)).await.unwrap();
-        assert_eq!(silent.message().await.unwrap(), None, "an idle reflection stream ends without an error");
+        assert_eq!(
+            silent.message().await.unwrap(),
+            None,
+            "an idle reflection stream ends without an error"
+        );
 
         // An active stream has no timeout.
         let (requests, outgoing) = mpsc::channel(1);

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger_cli::replicas::{Replica, wait_level};
+use ledger_cli::replicas::{Replica, wait_converged};
 use ledger_client::Tip;
 
-use super::alike::assert_hold_the_same;
+use super::alike::assert_same_contents;
 use super::harness::*;
 use super::load::{Load, assert_held};
 
@@ -22,7 +22,7 @@ async fn wait_caught_up(behind: &Replica, ahead: &Replica, vaults: &[VaultRef]) 
 
 /// Asserts that all nodes have the same content in every vault, including both kinds of rows.
 async fn assert_alike(replicas: &[Replica], tips: &BTreeMap<VaultRef, Tip>) {
-    assert_hold_the_same(replicas, tips).await;
+    assert_same_contents(replicas, tips).await;
     for &vault in tips.keys() {
         assert!(!replicas[0].entities(vault, "").await.unwrap().is_empty());
         assert!(!replicas[0].relationships(vault).await.unwrap().is_empty());
@@ -105,7 +105,7 @@ async fn rolling_kill_loses_no_acknowledged_write() {
         wait_caught_up(&replicas[victim], &replicas[(victim + 1) % 3], &vaults).await;
     }
     let acknowledged = load.finish().await;
-    let tips = wait_level(&replicas, &vaults, WAIT_MAX).await.unwrap();
+    let tips = wait_converged(&replicas, &vaults, WAIT_MAX).await.unwrap();
     assert_held(&replicas, &acknowledged).await;
     assert_alike(&replicas, &tips).await;
     assert_leaders_agree(&mut cluster, &tips, client.client_id()).await;
@@ -127,7 +127,7 @@ async fn full_cluster_restart_and_crash_lose_no_acknowledged_write() {
     }
     cluster.resume_all().await;
     let replicas = cluster.replicas();
-    wait_level(&replicas, &vaults, WAIT_MAX).await.unwrap();
+    wait_converged(&replicas, &vaults, WAIT_MAX).await.unwrap();
     assert_held(&replicas, &acknowledged).await;
 
     // The writers of a second run use the same keys, so they overwrite the earlier values.
@@ -139,7 +139,7 @@ async fn full_cluster_restart_and_crash_lose_no_acknowledged_write() {
     for (vault, written) in load.finish().await {
         acknowledged.entry(vault).or_default().extend(written);
     }
-    let tips = wait_level(&replicas, &vaults, WAIT_MAX).await.unwrap();
+    let tips = wait_converged(&replicas, &vaults, WAIT_MAX).await.unwrap();
     assert_held(&replicas, &acknowledged).await;
     assert_alike(&replicas, &tips).await;
 }

@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use ledger::test_hooks::{DIAL_VARIABLE, SILENCE_VARIABLE};
 use ledger_cli::process::{self, ServerSpec};
-use ledger_cli::replicas::{Replica, wait_level};
+use ledger_cli::replicas::{Replica, wait_converged};
 use ledger_cli::vaults::make_vault;
 use ledger_client::{ClientConfig, Tip};
 use ledger_proto::v1::admin_service_client::AdminServiceClient;
@@ -26,7 +26,7 @@ use tonic_types::StatusExt as _;
 
 pub(crate) use std::time::{Duration, Instant};
 
-pub(crate) use ledger_cli::process::{READY_TIME_MAX, Server};
+pub(crate) use ledger_cli::process::{READY_TIMEOUT, Server};
 pub(crate) use ledger_client::Client;
 pub(crate) use ledger_proto::v1;
 pub(crate) use ledger_types::VaultRef;
@@ -43,25 +43,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// ready until it has heard from all its shards.
 pub(crate) const SHORT_TICK: (&str, &str) = ("LEDGER_TICK_MS", "20");
 /// Shortens the wait before a new store may replace an unresponsive one, which is ten seconds by default.
-pub(crate) const SOON_GONE: (&str, &str) = (SILENCE_VARIABLE, "3");
+pub(crate) const SHORT_SILENCE_TIMEOUT: (&str, &str) = (SILENCE_VARIABLE, "3");
 /// If set, every cluster has authorization enabled, with plaintext clients as administrators. This exercises
 /// authentication between nodes.
 const CLOSED_VARIABLE: &str = "LEDGER_TEST_CLOSED";
 
-fn is_closed_by_harness() -> bool {
+fn harness_enables_authorization() -> bool {
     std::env::var_os(CLOSED_VARIABLE).is_some()
 }
 
 /// False, with a skip notice, if the harness enables authorization. Tests that pose as an unknown peer or as a node
 /// without its key cannot run then.
-pub(crate) fn may_be_open() -> bool {
-    if is_closed_by_harness() {
+pub(crate) fn may_run_without_authorization() -> bool {
+    if harness_enables_authorization() {
         ledger_test_support::skip(
             "tests without authorization",
             format!("{CLOSED_VARIABLE} is set"),
         );
     }
-    !is_closed_by_harness()
+    !harness_enables_authorization()
 }
 
 /// Servers in their own directory. Dropping it kills them and removes the directory.
@@ -92,7 +92,7 @@ impl Cluster {
         // Many tests crash a server on purpose, and symbolizing its backtrace takes seconds.
         specs.iter_mut().for_each(|spec| set_variable(spec, "RUST_BACKTRACE", Some("0")));
         specs.iter_mut().for_each(change);
-        let is_closed = is_closed_by_harness();
+        let is_closed = harness_enables_authorization();
         if is_closed {
             specs.iter_mut().for_each(|spec| set_join_secret(folder.path(), spec));
         }
@@ -123,7 +123,7 @@ impl Cluster {
         let root = self.directory(name);
         let mut spec = process::plan(server_program(), &root, 1).unwrap().remove(0);
         (spec.name, spec.founders, spec.peers) = (name.to_owned(), 3, self.addresses());
-        if is_closed_by_harness() {
+        if harness_enables_authorization() {
             set_join_secret(self.folder.path(), &mut spec);
         }
         spec
@@ -205,7 +205,7 @@ impl Cluster {
 
     /// Waits until all nodes have the same newest block of each vault, and returns it.
     pub(crate) async fn level(&self, vaults: &[VaultRef]) -> BTreeMap<VaultRef, Tip> {
-        wait_level(&self.replicas(), vaults, WAIT_MAX).await.unwrap()
+        wait_converged(&self.replicas(), vaults, WAIT_MAX).await.unwrap()
     }
 
     /// Waits for a shard to have a leader, and returns that node's index.
@@ -239,7 +239,7 @@ impl Cluster {
     /// Restarts a node and waits until it is ready.
     pub(crate) async fn resume(&mut self, number: usize) {
         self.servers[number].resume().unwrap();
-        self.servers[number].wait_ready(READY_TIME_MAX).await.unwrap();
+        self.servers[number].wait_ready(READY_TIMEOUT).await.unwrap();
     }
 
     /// Waits for a vault's shard to have a leader, and returns that node's index.
@@ -297,7 +297,7 @@ impl Cluster {
     pub(crate) async fn resume_all(&mut self) {
         self.servers.iter_mut().for_each(|server| server.resume().unwrap());
         for server in &mut self.servers {
-            server.wait_ready(READY_TIME_MAX).await.unwrap();
+            server.wait_ready(READY_TIMEOUT).await.unwrap();
         }
     }
 
@@ -307,7 +307,7 @@ impl Cluster {
         let pairs = environment.iter().map(|(name, value)| ((*name).into(), (*value).into()));
         spec.environment.extend(pairs);
         let mut server = Server::start(spec).unwrap();
-        server.wait_ready(READY_TIME_MAX).await.unwrap();
+        server.wait_ready(READY_TIMEOUT).await.unwrap();
         self.servers.push(server);
     }
 }
@@ -406,19 +406,19 @@ impl Node {
     }
 
     /// Writes one entity with retries, because a shard may be electing a leader.
-    pub(crate) async fn put_in_time(&self, vault: VaultRef, key: &str, value: &[u8]) -> u64 {
+    pub(crate) async fn put_with_retry(&self, vault: VaultRef, key: &str, value: &[u8]) -> u64 {
         let begun = Instant::now();
         loop {
             match self.put(vault, key, value).await {
                 Ok(height) => return height,
                 Err(status) => {
                     // A connection that is closed before its first request cancels it.
-                    let may_pass = matches!(
+                    let is_transient = matches!(
                         status.code(),
                         Code::Unavailable | Code::Unknown | Code::Cancelled
                     );
                     let is_late = begun.elapsed() > WAIT_MAX;
-                    assert!(may_pass && !is_late, "failed to write {key}: {status:?}");
+                    assert!(is_transient && !is_late, "failed to write {key}: {status:?}");
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -602,7 +602,7 @@ pub(crate) fn write_request(vault: VaultRef, operations: Vec<v1::Operation>) -> 
 }
 
 /// A write from `client` with a sequence number.
-pub(crate) fn counted_write(
+pub(crate) fn sequenced_write(
     vault: VaultRef,
     client: &str,
     sequence: u64,
@@ -655,7 +655,9 @@ pub(crate) fn why(status: &Status) -> (Code, String) {
 
 #[track_caller]
 pub(crate) fn assert_refused<T>(answer: Result<T, Status>, code: Code, reason: &str) -> Status {
-    let Err(status) = answer else { panic!("expected rejection {reason}, but the request succeeded") };
+    let Err(status) = answer else {
+        panic!("expected rejection {reason}, but the request succeeded")
+    };
     assert_why(&status, code, reason);
     status
 }

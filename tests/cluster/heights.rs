@@ -162,7 +162,7 @@ impl OpenCursors {
 }
 
 /// Log sizes beyond the tip are rejected like future heights.
-async fn sizes_beyond_the_log_are_refused(asked: &AskedVault, floor: u64, tip: u64) {
+async fn sizes_beyond_the_log_are_rejected(asked: &AskedVault, floor: u64, tip: u64) {
     // The genesis block counts too.
     let size = tip + 1;
     for at_height in [None, Some(tip), Some(floor)] {
@@ -237,7 +237,7 @@ async fn historical_reads_succeed_only_between_floor_and_tip() {
     for outcome in begun.go_on(&asked).await {
         assert_eq!(refused("a cursor below the floor", outcome), (floor, tip));
     }
-    sizes_beyond_the_log_are_refused(&asked, floor, tip).await;
+    sizes_beyond_the_log_are_rejected(&asked, floor, tip).await;
 
     // Truncation affects state only: all blocks stay, with their transactions.
     assert!(!asked.receipt(1, None).await.unwrap().package.is_empty());

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cases::{AFTER_BEGIN, Case, Maker, Names};
-use ledger_cli::replicas::wait_level;
+use ledger_cli::replicas::wait_converged;
 use ledger_proto::v1::write_stream_response::Result as Streamed;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
@@ -21,9 +21,9 @@ use super::raw_call::{Conversation, Line, ServerAnswer};
 
 const SEED: u64 = 20_261_122;
 /// Concurrent calls. Some block briefly, waiting for a height that is never reached.
-const CALLS_TOGETHER: usize = 24;
+const CONCURRENT_CALLS: usize = 24;
 /// Timeout for the replicas to converge afterwards.
-const LEVEL_TIME_MAX: Duration = Duration::from_secs(30);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pseudo-reason recorded when a write on a stream succeeds.
 const ANSWERED: &str = "ANSWERED";
 /// IDs that do not exist.
@@ -147,7 +147,7 @@ async fn attack(
 ) -> Vec<String> {
     let path = path_of(method);
     let mut complaints = Vec::new();
-    for together in cases.chunks(CALLS_TOGETHER) {
+    for together in cases.chunks(CONCURRENT_CALLS) {
         let mut calls = JoinSet::new();
         for (number, case) in together.iter().cloned().enumerate() {
             let (line, path, method) =
@@ -194,7 +194,7 @@ fn panics(cluster: &Cluster) -> Vec<String> {
 async fn hostile_requests_get_typed_errors_and_crash_no_node() {
     let cluster = Cluster::start(3).await;
     let vault: VaultRef = cluster.vaults("hostile", 1).await[0];
-    cluster.node(0).put_in_time(vault, "before", b"1").await;
+    cluster.node(0).put_with_retry(vault, "before", b"1").await;
     let names = Names {
         namespace: i64::try_from(vault.namespace.0).unwrap(),
         vault: i64::try_from(vault.vault.0).unwrap(),
@@ -228,10 +228,10 @@ async fn hostile_requests_get_typed_errors_and_crash_no_node() {
 
     cluster.assert_ready().await;
     for (number, node) in cluster.nodes().iter().enumerate() {
-        node.put_in_time(vault, &format!("after/{number}"), b"1").await;
+        node.put_with_retry(vault, &format!("after/{number}"), b"1").await;
         assert_eq!(node.read(vault, "before").await.unwrap().as_deref(), Some(&b"1"[..]));
     }
-    wait_level(&cluster.replicas(), &[vault], LEVEL_TIME_MAX).await.unwrap();
+    wait_converged(&cluster.replicas(), &[vault], CONVERGENCE_TIMEOUT).await.unwrap();
 }
 
 #[test]

@@ -4,10 +4,11 @@ use super::harness::*;
 use super::moving::wait_known;
 
 /// Checks every public call on a node without replicas.
-async fn serves_what_others_hold(node: &Node, cluster: &Cluster) {
+async fn assert_serves_without_replicas(node: &Node, cluster: &Cluster) {
     let vault = cluster.vaults("before", 1).await[0];
     cluster.node(0).put(vault, "elsewhere", b"1").await.unwrap();
-    let read = eventually("the metadata reaches the new node", || node.read(vault, "elsewhere")).await;
+    let read =
+        eventually("the metadata reaches the new node", || node.read(vault, "elsewhere")).await;
     assert_eq!(read.as_deref(), Some(&b"1"[..]));
     let height = node.put(vault, "through-it", b"2").await.unwrap();
     for other in cluster.nodes() {
@@ -49,7 +50,7 @@ async fn joined_node_serves_without_replicas() {
     assert_eq!(status.cluster_id, home.cluster_id);
     assert_eq!((status.node_id, status.name.as_str()), (4, "fourth"));
     wait_known(&cluster).await;
-    serves_what_others_hold(&node, &cluster).await;
+    assert_serves_without_replicas(&node, &cluster).await;
 
     // It keeps its identity across a restart, and the cluster works while it is down.
     let vault = cluster.vaults("after", 1).await[0];
@@ -59,7 +60,7 @@ async fn joined_node_serves_without_replicas() {
     let again = cluster.node(3);
     let status = again.status().await.unwrap().node.unwrap();
     assert_eq!((status.node_id, status.store_id.is_empty()), (4, false));
-    again.put_in_time(vault, "after", b"2").await;
+    again.put_with_retry(vault, "after", b"2").await;
     assert_eq!(again.read(vault, "meanwhile").await.unwrap().as_deref(), Some(&b"1"[..]));
     cluster.assert_ready().await;
 }

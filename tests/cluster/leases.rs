@@ -10,7 +10,7 @@ const LEASE_READS: &str = "ledger_raft_lease_reads_total";
 async fn paused_leaseholder_serves_no_stale_read() {
     let cluster = Cluster::start_with(3, &[("LEDGER_SHARDS", "1"), SHORT_TICK]).await;
     let vault = cluster.vaults("leases", 1).await[0];
-    cluster.node(0).put_in_time(vault, "key", b"granted").await;
+    cluster.node(0).put_with_retry(vault, "key", b"granted").await;
     let holder = eventually("a lease serves a read", async || {
         let leader = cluster.leader_of(vault).await;
         let read = cluster.node(leader).read(vault, "key").await;
@@ -36,7 +36,7 @@ async fn paused_leaseholder_serves_no_stale_read() {
 async fn lease_reads_can_be_disabled() {
     let cluster = Cluster::start_with(1, &[("LEDGER_LEASE_READS", "false"), SHORT_TICK]).await;
     let (vault, node) = (cluster.vaults("leases", 1).await[0], cluster.node(0));
-    node.put_in_time(vault, "key", b"value").await;
+    node.put_with_retry(vault, "key", b"value").await;
     for _ in 0..20 {
         assert_eq!(node.read(vault, "key").await.unwrap().as_deref(), Some(&b"value"[..]));
     }

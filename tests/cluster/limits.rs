@@ -51,7 +51,9 @@ async fn streamed(node: &Node, vault: VaultRef) -> Streamed {
 }
 
 async fn assert_stream_is_rate_limited(node: &Node, vault: VaultRef) {
-    let Streamed::Refusal(refusal) = streamed(node, vault).await else { panic!("the write was not rejected") };
+    let Streamed::Refusal(refusal) = streamed(node, vault).await else {
+        panic!("the write was not rejected")
+    };
     assert_eq!((refusal.code, refusal.reason.as_str()), (8, "RATE_LIMITED"));
     assert_eq!(refusal.metadata["max"], RATE.to_string());
     assert!(refusal.retry_after_ms.is_some_and(|after| after > 0), "{refusal:?}");

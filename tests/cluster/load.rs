@@ -136,7 +136,11 @@ pub(crate) async fn assert_held(replicas: &[Replica], acknowledged: &Acknowledge
                 let found = held.get(key);
                 assert_eq!(found, Some(value), "{replica} lost {key} of vault {vault}");
             }
-            assert_eq!(held.len(), written.len(), "{replica}: vault {vault} has unacknowledged writes");
+            assert_eq!(
+                held.len(),
+                written.len(),
+                "{replica}: vault {vault} has unacknowledged writes"
+            );
         }
     }
 }

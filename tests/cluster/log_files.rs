@@ -184,7 +184,7 @@ async fn grow(cluster: &Cluster, vault: VaultRef, size: u64) -> u64 {
     let node = cluster.node(0);
     let mut height = 0;
     while height + 1 < size {
-        height = node.put_in_time(vault, &format!("k{}", height % 7), b"value").await;
+        height = node.put_with_retry(vault, &format!("k{}", height % 7), b"value").await;
     }
     height
 }
@@ -235,7 +235,7 @@ fn assert_refusals(monitor: &Monitor, size: u64) {
 /// Two of three nodes serve the vault's log: its leader, and one that asks the leader for signatures.
 #[tokio::test(flavor = "multi_thread")]
 async fn log_tiles_let_monitors_verify_inclusion_and_consistency() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let cluster = Cluster::start_with(3, &[("LEDGER_REPLICATION_FACTOR", "2")]).await;
@@ -288,7 +288,7 @@ async fn log_tiles_let_monitors_verify_inclusion_and_consistency() {
 /// A node's checkpoint never covers more than its own tiles, both for a data vault and for `_system`.
 #[tokio::test(flavor = "multi_thread")]
 async fn log_checkpoint_is_covered_by_local_tiles() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let cluster = Cluster::start(3).await;
@@ -299,7 +299,7 @@ async fn log_checkpoint_is_covered_by_local_tiles() {
         for (number, server) in cluster.servers.iter().enumerate() {
             let monitor = Monitor::new(server.spec().http_addr, log);
             for write in 0..20 {
-                cluster.node(number).put_in_time(vault, &format!("k{write}"), b"value").await;
+                cluster.node(number).put_with_retry(vault, &format!("k{write}"), b"value").await;
                 let checkpoint = monitor.checkpoint(keys);
                 assert_eq!(checkpoint.origin.vault, log);
                 let reader =

@@ -122,7 +122,7 @@ impl Peer for Liar {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_tombstone_from_one_node_destroys_no_replica() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let mut cluster = four_nodes("2").await;

@@ -66,7 +66,7 @@ async fn state_is_reported_once(node: &Node) {
 }
 
 /// A namespace's shard is that of its vault 0, whose first block names it.
-async fn a_namespace_is_on_the_shard_of_its_own_entities(node: &Node, vault: VaultRef) {
+async fn namespace_shard_is_that_of_vault_zero(node: &Node, vault: VaultRef) {
     let lookup = v1::get_namespace_request::Lookup::NamespaceId(vault.namespace.into());
     let request = v1::GetNamespaceRequest { lookup: Some(lookup) };
     let reported = node.admin().get_namespace(request).await.unwrap().into_inner();
@@ -77,7 +77,7 @@ async fn a_namespace_is_on_the_shard_of_its_own_entities(node: &Node, vault: Vau
     assert_eq!(u64::from(reported.shard_id.unwrap().id), genesis.shard);
 }
 
-async fn replication_is_the_clusters(node: &Node, vault: VaultRef) {
+async fn per_vault_replication_is_rejected(node: &Node, vault: VaultRef) {
     let create = |replication_factor, initial_nodes| async move {
         let request = v1::CreateVaultRequest {
             namespace_id: Some(vault.namespace.into()),
@@ -93,7 +93,7 @@ async fn replication_is_the_clusters(node: &Node, vault: VaultRef) {
     assert_field(create(0, vec![node]).await, "initial_nodes");
 }
 
-async fn other_means_are_named(node: &Node) {
+async fn unsupported_methods_are_rejected(node: &Node) {
     let mut admin = node.admin();
     for answer in [
         discovery(node).announce_peer(v1::AnnouncePeerRequest::default()).await.map(drop),
@@ -136,16 +136,16 @@ async fn nodes_report_cluster_membership() {
         };
         until("the node knows the namespace", state, |state| state.namespaces.len() == 1).await;
         state_is_reported_once(node).await;
-        a_namespace_is_on_the_shard_of_its_own_entities(node, vault).await;
-        other_means_are_named(node).await;
+        namespace_shard_is_that_of_vault_zero(node, vault).await;
+        unsupported_methods_are_rejected(node).await;
     }
     for node in &nodes {
-        replication_is_the_clusters(node, vault).await;
+        per_vault_replication_is_rejected(node, vault).await;
     }
 }
 
 /// Changes a stored block body on the disk of a stopped node.
-fn spoil_body(cluster: &Cluster, number: usize, vault: VaultRef, height: u64) {
+fn corrupt_block_body(cluster: &Cluster, number: usize, vault: VaultRef, height: u64) {
     let data_dir = &cluster.servers[number].spec().data_dir;
     let store = open_store(data_dir);
     let key = block_body_key(vault, height);
@@ -180,7 +180,7 @@ async fn integrity_check_finds_local_corruption() {
         assert!(reported.healthy, "`_system` passes the check too: {reported:?}");
     }
     cluster.servers[2].stop().await.unwrap();
-    spoil_body(&cluster, 2, vault, 7);
+    corrupt_block_body(&cluster, 2, vault, 7);
     cluster.resume(2).await;
     let reported = check(&cluster.node(2), vault, false).await;
     let issues = reported.issues.iter().map(|one| (one.block_height, one.issue_type.as_str()));

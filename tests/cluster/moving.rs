@@ -27,20 +27,20 @@ pub(super) async fn wait_known(cluster: &Cluster) {
 async fn address_change_of_one_node_keeps_it_a_voter() {
     let mut cluster = Cluster::start_with(3, &[SHORT_TICK]).await;
     let vault = cluster.vaults("moved", 1).await[0];
-    cluster.node(0).put_in_time(vault, "before", b"1").await;
+    cluster.node(0).put_with_retry(vault, "before", b"1").await;
     assert!(cluster.servers[2].stop().await.unwrap().success());
     let port = free_ports(1).unwrap()[0];
     move_to(&mut cluster, 2, port);
     cluster.resume(2).await;
     wait_known(&cluster).await;
-    cluster.node(0).put_in_time(vault, "after", b"2").await;
+    cluster.node(0).put_with_retry(vault, "after", b"2").await;
     let moved = cluster.node(2);
     let read = eventually("it serves what was written", || moved.read(vault, "after")).await;
     assert_eq!(read.as_deref(), Some(&b"2"[..]));
 
     // The quorum now depends on the moved node's vote.
     cluster.servers[1].kill();
-    cluster.node(0).put_in_time(vault, "two-of-three", b"3").await;
+    cluster.node(0).put_with_retry(vault, "two-of-three", b"3").await;
 
     // Without the others it cannot announce its new address, and accepts no requests until it has.
     cluster.servers[0].kill();
@@ -56,8 +56,8 @@ async fn address_change_of_one_node_keeps_it_a_voter() {
     .await;
     assert!(reported.contains(&cluster.servers[2].address()), "{reported}");
     cluster.resume(0).await;
-    cluster.servers[2].wait_ready(READY_TIME_MAX).await.unwrap();
-    cluster.node(2).put_in_time(vault, "again", b"4").await;
+    cluster.servers[2].wait_ready(READY_TIMEOUT).await.unwrap();
+    cluster.node(2).put_with_retry(vault, "again", b"4").await;
     cluster.resume(1).await;
     wait_known(&cluster).await;
 }
@@ -66,7 +66,7 @@ async fn address_change_of_one_node_keeps_it_a_voter() {
 async fn address_swap_and_change_of_all_nodes_converge() {
     let mut cluster = Cluster::start_with(3, &[SHORT_TICK]).await;
     let vault = cluster.vaults("moved", 1).await[0];
-    cluster.node(0).put_in_time(vault, "before", b"1").await;
+    cluster.node(0).put_with_retry(vault, "before", b"1").await;
 
     // Two nodes swap addresses while the third keeps running.
     for number in [0, 1] {
@@ -78,10 +78,10 @@ async fn address_swap_and_change_of_all_nodes_converge() {
         cluster.servers[number].resume().unwrap();
     }
     for number in [0, 1] {
-        cluster.servers[number].wait_ready(READY_TIME_MAX).await.unwrap();
+        cluster.servers[number].wait_ready(READY_TIMEOUT).await.unwrap();
     }
     wait_known(&cluster).await;
-    cluster.node(0).put_in_time(vault, "swapped", b"2").await;
+    cluster.node(0).put_with_retry(vault, "swapped", b"2").await;
 
     // All addresses have changed, and only the settings have the new ones.
     for server in &mut cluster.servers {
@@ -98,7 +98,7 @@ async fn address_swap_and_change_of_all_nodes_converge() {
     wait_known(&cluster).await;
     for address in addresses {
         let node = Node::at(&address);
-        node.put_in_time(vault, "moved", address.as_bytes()).await;
+        node.put_with_retry(vault, "moved", address.as_bytes()).await;
         let read = eventually("it reads", || node.read(vault, "moved")).await;
         assert_eq!(read.as_deref(), Some(address.as_bytes()));
     }

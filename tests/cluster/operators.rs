@@ -65,7 +65,7 @@ fn row<'a>(table: &'a str, first: &str) -> Vec<&'a str> {
 }
 
 /// Checks the output of the status commands on a healthy cluster.
-fn all_is_well(operator: &Operator) {
+fn assert_healthy_output(operator: &Operator) {
     let status = operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
     assert!(status.starts_with("OK: 3 nodes, 8 shards, "), "{status}");
     assert!(status.contains("One node may be stopped."), "{status}");
@@ -80,7 +80,7 @@ fn all_is_well(operator: &Operator) {
 }
 
 /// A node that has stepped down leads no shard, even those that prefer it.
-async fn a_node_steps_down(cluster: &Cluster, operator: &Operator) {
+async fn stepdown_transfers_leadership(cluster: &Cluster, operator: &Operator) {
     let leader = cluster.leader(1).await;
     let said = operator.says(&format!("ledger-admin stepdown --node {leader}"), 0);
     assert!(said.starts_with("moved "), "{said}");
@@ -94,10 +94,7 @@ async fn a_node_steps_down(cluster: &Cluster, operator: &Operator) {
     assert!(code == 64 && complaint.contains("known nodes: 0, 1, 2"), "{complaint}");
     let filter = "--since 5m --level warn --filter STEP";
     let logs = operator.says(&format!("ledger-admin logs --node {leader} {filter}"), 0);
-    assert!(
-        logs.contains(&format!("node {leader}  stepping down at operator request")),
-        "{logs}"
-    );
+    assert!(logs.contains(&format!("node {leader}  stepping down at operator request")), "{logs}");
     let others =
         operator.says(&format!("ledger-admin logs --node {} {filter}", (leader + 1) % 3), 0);
     assert!(!others.contains("stepping down at operator"), "{others}");
@@ -115,7 +112,7 @@ fn is_listed(operator: &Operator, list: &str, codes: &[i32]) {
 }
 
 /// Runs the status commands concurrently. Each must finish in time with its exit code and name the frozen node.
-fn a_frozen_node_is_named(operator: &Operator, node: &str) {
+fn assert_frozen_node_is_reported(operator: &Operator, node: &str) {
     let vault = "--namespace acme --vault 1";
     let unreachable = format!("DEGRADED: node {node} is unreachable");
     let (silent, not_asked) =
@@ -161,14 +158,14 @@ async fn system_leader(cluster: &Cluster, asked: usize, frozen: Option<usize>) -
 }
 
 /// Freezes the leader of `_system`, then its successor. Their kernels still accept connections, but they never respond.
-async fn a_frozen_node_holds_up_no_answer(cluster: &Cluster, operator: &Operator) {
+async fn frozen_node_does_not_block_commands(cluster: &Cluster, operator: &Operator) {
     let leader = system_leader(cluster, 0, None).await;
     let mut addresses = cluster.addresses();
     addresses.swap(0, leader);
     let asking = |endpoints| Operator { folder: operator.folder.clone(), endpoints };
     let name = &cluster.servers[leader].spec().name;
     cluster.signal(&[leader], Signal::STOP);
-    a_frozen_node_is_named(&asking(addresses.join(",")), name);
+    assert_frozen_node_is_reported(&asking(addresses.join(",")), name);
     // Freezing the successor costs `_system` its quorum, and no running node considers itself the leader.
     let second = system_leader(cluster, (leader + 1) % 3, Some(leader)).await;
     cluster.signal(&[second], Signal::STOP);
@@ -181,7 +178,7 @@ async fn a_frozen_node_holds_up_no_answer(cluster: &Cluster, operator: &Operator
 }
 
 /// Writes a debug bundle, asserts that it has no secrets or stored values, and returns its file list.
-fn a_bundle_is_written(operator: &Operator, reached: &str) -> String {
+fn write_debug_bundle(operator: &Operator, reached: &str) -> String {
     let said = operator.says("ledger-admin debug-bundle all.tar.gz --overwrite", 0);
     assert!(said.contains(reached), "{said}");
     let read = |arguments: &[&str]| {
@@ -200,7 +197,7 @@ fn a_bundle_is_written(operator: &Operator, reached: &str) -> String {
     read(&["-tzf", "all.tar.gz"])
 }
 
-fn a_stand_in_calls_methods(operator: &Operator) {
+fn grpcurl_alias_calls_methods(operator: &Operator) {
     let address = operator.endpoints.split(',').next().unwrap();
     let call = |rest: &str| operator.runs(&format!("grpcurl -plaintext {rest}"));
     let (code, said, _) = call(&format!("{address} ledger.v1.Ledger/GetStatus"));
@@ -225,16 +222,16 @@ async fn operator_commands_diagnose_outages() {
     let settings = [("LEDGER_JOIN_SECRET_FILE", secret.to_str().unwrap())];
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vault = cluster.vaults("acme", 1).await[0];
-    cluster.node(0).put_in_time(vault, "key", STORED.as_bytes()).await;
+    cluster.node(0).put_with_retry(vault, "key", STORED.as_bytes()).await;
     let operator = Operator::of(&cluster);
-    all_is_well(&operator);
-    a_stand_in_calls_methods(&operator);
-    a_node_steps_down(&cluster, &operator).await;
-    let files = a_bundle_is_written(&operator, "3 of 3 nodes");
+    assert_healthy_output(&operator);
+    grpcurl_alias_calls_methods(&operator);
+    stepdown_transfers_leadership(&cluster, &operator).await;
+    let files = write_debug_bundle(&operator, "3 of 3 nodes");
     for file in ["cluster.json", "nodes/0/metrics.txt", "nodes/1/log.txt", "nodes/2/settings.txt"] {
         assert!(files.contains(file), "{files}");
     }
-    a_frozen_node_holds_up_no_answer(&cluster, &operator).await;
+    frozen_node_does_not_block_commands(&cluster, &operator).await;
 
     cluster.servers[2].kill();
     let status = operator.says("ledger-admin cluster-status", 10);
@@ -244,7 +241,7 @@ async fn operator_commands_diagnose_outages() {
     assert!(lag.lines().any(|line| line.trim_end().ends_with("unreachable")), "{lag}");
     let vault = operator.says("ledger-admin vault-status --namespace acme --vault 1", 10);
     assert!(vault.contains("nodes 0 and 1 agree and serve"), "{vault}");
-    assert!(a_bundle_is_written(&operator, "2 of 3 nodes").contains("unreachable.txt"));
+    assert!(write_debug_bundle(&operator, "2 of 3 nodes").contains("unreachable.txt"));
 
     cluster.servers[1].kill();
     let status = operator.says("ledger-admin cluster-status", 11);

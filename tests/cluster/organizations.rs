@@ -144,7 +144,7 @@ async fn vaults_are_created_once_and_listed_in_pages(node: &Node) -> VaultRef {
     VaultRef::new(ORGANIZATION, VAULT as u64)
 }
 
-async fn the_retention_of_a_vault_changes(nodes: &[Node], vault: VaultRef) {
+async fn vault_retention_can_be_updated(nodes: &[Node], vault: VaultRef) {
     let update = |mode: v1::BlockRetentionMode, retention_blocks| v1::UpdateVaultRequest {
         retention_policy: Some(v1::BlockRetentionPolicy { mode: mode.into(), retention_blocks }),
         caller: None,
@@ -196,7 +196,7 @@ async fn relationships_are_checked_one_by_one(nodes: &[Node], vault: VaultRef) {
     assert_refused(refused, Code::NotFound, "VAULT_NOT_FOUND");
 }
 
-async fn deletion_is_the_older_one(node: &Node) {
+async fn organization_deletion_deletes_namespace(node: &Node) {
     let delete = || v1::DeleteOrganizationRequest { slug: slug(ORGANIZATION), caller: None };
     let refused = organizations(node).delete_organization(delete()).await;
     assert_refused(refused, Code::FailedPrecondition, "NAMESPACE_NOT_EMPTY");
@@ -209,7 +209,7 @@ async fn deletion_is_the_older_one(node: &Node) {
     assert_eq!(why(&again.unwrap_err()).1, "NAMESPACE_DELETED");
 }
 
-async fn other_services_say_what_to_use(address: &str) {
+async fn unsupported_services_name_alternatives(address: &str) {
     for path in [
         "UserService/CreateUser",
         "AppService/CreateApp",
@@ -230,10 +230,10 @@ async fn organization_api_serves_published_clients() {
     let nodes = cluster.nodes();
     organizations_are_created_once_and_renamed(&nodes).await;
     let vault = vaults_are_created_once_and_listed_in_pages(&nodes[1]).await;
-    the_retention_of_a_vault_changes(&nodes, vault).await;
+    vault_retention_can_be_updated(&nodes, vault).await;
     relationships_are_checked_one_by_one(&nodes, vault).await;
-    deletion_is_the_older_one(&nodes[2]).await;
-    other_services_say_what_to_use(&cluster.addresses()[0]).await;
+    organization_deletion_deletes_namespace(&nodes[2]).await;
+    unsupported_services_name_alternatives(&cluster.addresses()[0]).await;
 }
 
 type Leaders = Streaming<v1::LeaderUpdate>;
@@ -284,7 +284,7 @@ async fn leader_watch_follows_failover_and_is_limited_per_client() {
         assert!(next.raft_term > first.raft_term && next.endpoint != first.endpoint, "{next:?}");
         assert_ne!(next.leader_node_id, first.leader_node_id);
         let address = next.endpoint.strip_prefix("http://").unwrap();
-        Node::at(address).put_in_time(vault, "led", b"1").await;
+        Node::at(address).put_with_retry(vault, "led", b"1").await;
     }
 
     // Watches of `_system` count like all others.

@@ -28,7 +28,7 @@ fn json(address: SocketAddr, path: &str) -> Result<Value, String> {
 }
 
 /// The static files support conditional requests with `ETag`.
-fn files_are_kept(address: SocketAddr) {
+fn static_files_are_cacheable(address: SocketAddr) {
     for path in ["/", "/page/verifier.wasm"] {
         let file = get(address, path);
         assert!(file.status == 200 && !file.body.is_empty(), "{path}: {}", file.head);
@@ -100,7 +100,7 @@ async fn newest_block_is_proved(
 }
 
 /// In a browser, the page shows the cluster, verifies a proof, and rejects the same proof with one byte changed.
-async fn a_browser_checks_a_proof(browser: &Browser, address: SocketAddr, vault: VaultRef) {
+async fn browser_verifies_proof(browser: &Browser, address: SocketAddr, vault: VaultRef) {
     browser.open(&format!("http://{address}/"));
     browser.shows("#headline", "Healthy: 3 nodes, 8 shards, ").await;
     browser.shows("#nodes", "Node 2").await;
@@ -127,7 +127,7 @@ async fn a_browser_checks_a_proof(browser: &Browser, address: SocketAddr, vault:
 }
 
 /// The page verifies a proof file against a trust file, both supplied by the visitor.
-async fn a_browser_checks_files(
+async fn browser_verifies_uploaded_files(
     browser: &Browser,
     operator: &Operator,
     trust: &Path,
@@ -159,21 +159,21 @@ async fn a_browser_checks_files(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make test-all"]
 async fn people_see_the_cluster_and_check_its_proofs_in_a_browser() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let mut cluster = Cluster::start(3).await;
     let vault = cluster.vaults(HOSTILE_NAME, 1).await[0];
-    let height = cluster.node(0).put_in_time(vault, "key", STORED.as_bytes()).await;
+    let height = cluster.node(0).put_with_retry(vault, "key", STORED.as_bytes()).await;
     let address = cluster.servers[0].spec().http_addr;
-    files_are_kept(address);
+    static_files_are_cacheable(address);
     let operator = Operator::of(&cluster);
     state_is_shown(&operator, address, vault, height).await;
     let trust_file = cluster.directory("trust").join("cluster.trust");
     newest_block_is_proved(&operator, address, (vault, height), &trust_file).await;
     if let Some(browser) = Browser::start(&cluster.directory("browser")) {
-        a_browser_checks_a_proof(&browser, address, vault).await;
-        a_browser_checks_files(&browser, &operator, &trust_file, vault).await;
+        browser_verifies_proof(&browser, address, vault).await;
+        browser_verifies_uploaded_files(&browser, &operator, &trust_file, vault).await;
     }
 
     cluster.servers[2].kill();

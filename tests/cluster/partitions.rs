@@ -121,7 +121,7 @@ async fn partitioned_node_ends_watches_and_claims_no_leader_or_readiness() {
     })
     .await;
     let vault = cluster.vaults("harbour", 1).await[0];
-    assert_eq!(cluster.node(0).put_in_time(vault, "grant", b"1").await, 1);
+    assert_eq!(cluster.node(0).put_with_retry(vault, "grant", b"1").await, 1);
     let mut spec = cluster.spare("3");
     dial_through_proxies(&mut spec, &cut);
     cluster.servers.push(Server::start(spec).unwrap());
@@ -153,7 +153,7 @@ async fn partitioned_node_ends_watches_and_claims_no_leader_or_readiness() {
     let mut surviving = watch_blocks(&other, vault).await;
 
     drop(cut.send_replace(Box::new(move |from, to| from == victim || to == victim)));
-    assert_eq!(other.put_in_time(vault, "grant", b"revoked").await, 2);
+    assert_eq!(other.put_with_retry(vault, "grant", b"revoked").await, 2);
     for end in [end_of(changes).await, end_of(blocks).await, end_of(leaders).await] {
         assert_why(&end, Code::Unavailable, "NO_QUORUM");
     }
@@ -198,6 +198,6 @@ async fn stalled_vault_move_ends_watches_and_is_reported_as_an_outage() {
 
     points.set("").await;
     operator.says("ledger-admin cluster-status --wait-healthy 1m", 0);
-    cluster.node(0).put_in_time(vault, "key", b"1").await;
+    cluster.node(0).put_with_retry(vault, "key", b"1").await;
     moving.abort();
 }

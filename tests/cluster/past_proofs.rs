@@ -104,7 +104,7 @@ async fn historical_proofs_and_verified_lists_match_model() {
     }
     relationships_are_listed(&writer, vault).await;
     histories_are_walked(&writer, vault).await;
-    a_list_stays_at_its_height(&writer, vault).await;
+    list_pages_share_one_height(&writer, vault).await;
 
     // Trees of earlier heights are rebuilt from stored data, so a restart changes nothing.
     cluster.kill_all();
@@ -151,7 +151,7 @@ async fn histories_are_walked(reader: &Client, vault: VaultRef) {
 }
 
 /// Writes between two pages appear in neither.
-async fn a_list_stays_at_its_height(reader: &Client, vault: VaultRef) {
+async fn list_pages_share_one_height(reader: &Client, vault: VaultRef) {
     let newest = VerifiedOptions::linearizable();
     let (_, before) = list(reader, vault, everything(), newest).await;
     let mut pages = reader.verified_list(vault, everything(), PAGE_ITEMS, newest).unwrap();

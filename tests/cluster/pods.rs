@@ -96,7 +96,10 @@ fn commands_of_the_guide_work(pods: &[Pod]) {
     assert!(logs.contains("node is serving"), "{logs}");
     // `kubectl logs inferadb-ledger-0 | grep -i raft` shows that the cluster has formed.
     let log = pods[0].log().to_lowercase();
-    assert!(log.lines().any(|line| line.contains("node is serving") && line.contains("raft")), "{log}");
+    assert!(
+        log.lines().any(|line| line.contains("node is serving") && line.contains("raft")),
+        "{log}"
+    );
     // The CLI can store its state although the root file system is read-only.
     pods[0].exec("ledger-cli namespace create acme");
     pods[0].exec("ledger-cli vault create -n acme");
@@ -118,7 +121,7 @@ async fn rolling_restart(pods: &mut [Pod]) {
         pods[others].exec(&line);
         let server = pods[ordinal].server_mut();
         server.resume().unwrap();
-        server.wait_ready(READY_TIME_MAX).await.unwrap();
+        server.wait_ready(READY_TIMEOUT).await.unwrap();
     }
     let said = pods[0].exec("ledger-admin cluster-status --wait-healthy 1m");
     assert!(said.starts_with("OK: 3 nodes"), "{said}");
@@ -150,18 +153,22 @@ async fn scale(machine: &Machine, manifest: &Manifest, pods: &mut Vec<Pod>) {
     }
     all_have_replicas(pods).await;
     pods[4].exec("ledger-cli get -n acme -v 1 --key colour --linearizable --trust-on-first-use");
-    end_surplus_pods(pods).await;
+    terminate_surplus_pods(pods).await;
 }
 
 /// `kubectl scale` to three pods without decommissioning. Kubernetes terminates the other two at once, and they delay
 /// their exit until no shard would lose its quorum.
-async fn end_surplus_pods(pods: &mut [Pod]) {
+async fn terminate_surplus_pods(pods: &mut [Pod]) {
     for pod in &mut pods[3..] {
         pod.server_mut().terminate().unwrap();
     }
     for pod in &mut pods[3..] {
         assert!(pod.server_mut().wait_exit(MOVES_TIME_MAX).await.unwrap().success());
-        assert!(pod.log().contains("no shard needs this node for its quorum any more"), "{}", pod.log());
+        assert!(
+            pod.log().contains("no shard needs this node for its quorum any more"),
+            "{}",
+            pod.log()
+        );
     }
     let shards =
         placed("the others answer", || async { pods[0].try_exec("the remaining nodes respond") })

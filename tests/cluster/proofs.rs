@@ -165,7 +165,7 @@ async fn proofs_from_another_cluster_are_rejected() {
     fooled.verified_get(vault, &keys(), any).await.unwrap();
     let wary = client(vec![impostor[0].address()], &state_dir).await;
     let error = wary.verified_get(vault, &keys(), any).await.unwrap_err();
-    assert!(error.is_verification_refusal(), "{error}");
+    assert!(error.is_verification_failure(), "{error}");
 
     let mut config = ClientConfig::new(cluster.addresses());
     config.trust = TrustSource::Pinned;

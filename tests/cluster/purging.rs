@@ -9,10 +9,12 @@ use ledger_types::{NamespaceId, VaultId};
 use tokio::task::JoinSet;
 
 use super::alike::assert_alike;
-use super::deletion::{delete_namespace, delete_vault, is_not_made_again, is_refused, listed};
+use super::deletion::{
+    assert_cannot_be_recreated, delete_namespace, delete_vault, is_refused, listed,
+};
 use super::harness::*;
 use super::load::{Load, assert_held};
-use super::recovery::{SHARD, SHORT_LOG, is_outrun, log_ends, wait_same_applied};
+use super::recovery::{SHARD, SHORT_LOG, is_log_truncated_past, log_ends, wait_same_applied};
 
 const RETENTION: &str = "LEDGER_DELETED_RETENTION_S";
 const AWAY: usize = 2;
@@ -45,7 +47,7 @@ fn assert_whole(server: &Server, vault: VaultRef, status: VaultStatus) {
 }
 
 #[track_caller]
-fn assert_bare(server: &Server, vault: VaultRef) {
+fn assert_purged(server: &Server, vault: VaultRef) {
     let (row, counts) = stored(server, vault);
     assert_eq!(row.status, VaultStatus::Purged, "{vault}");
     assert!(counts.values().all(|count| *count == 0), "{vault}: {counts:?}");
@@ -76,7 +78,7 @@ async fn wait_purged(cluster: &Cluster, count: f64) {
 }
 
 /// Waits until every node has applied the same entries of these shards; others may be hibernated.
-async fn wait_level_shards(cluster: &Cluster, shards: &BTreeSet<u64>) {
+async fn wait_shards_converged(cluster: &Cluster, shards: &BTreeSet<u64>) {
     eventually("these shards converge", || async {
         let mut applied: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
         for node in cluster.nodes() {
@@ -111,7 +113,7 @@ async fn fill(node: &Node, vaults: &[VaultRef]) {
             for number in 0..WRITES {
                 // Some keys are set again, so that there are superseded values.
                 let key = format!("key{}", number % (WRITES - 10));
-                node.put_in_time(vault, &key, b"value").await;
+                node.put_with_retry(vault, &key, b"value").await;
             }
         });
     }
@@ -147,29 +149,29 @@ async fn purge_removes_deleted_vault_everywhere_after_retention() {
     .await;
     // The purge must happen although no request wakes the shards, which have been hibernated since the restart.
     wait_purged(&cluster, 2.0).await;
-    wait_level_shards(&cluster, &shards).await;
+    wait_shards_converged(&cluster, &shards).await;
     wait_awaiting(&cluster, 0.0).await;
     for node in cluster.nodes() {
         is_refused(&node, gone, "VAULT_DELETED").await;
         is_refused(&node, own(ended), "NAMESPACE_DELETED").await;
-        is_not_made_again(&node, gone, "VAULT_DELETED").await;
+        assert_cannot_be_recreated(&node, gone, "VAULT_DELETED").await;
         delete_vault(&node, gone).await.unwrap();
         let all = [(1, v1::VaultStatus::Deleted), (2, v1::VaultStatus::Active)];
         assert_eq!(listed(&node, namespace, true).await, all);
         is_sound(&node, stays).await;
-        node.put_in_time(stays, "after", b"1").await;
+        node.put_with_retry(stays, "after", b"1").await;
     }
     assert_eq!(cluster.vaults("kept", 1).await, [VaultRef { namespace, vault: VaultId(3) }]);
     restart_with(&mut cluster, "0", |server| {
-        assert_bare(server, gone);
-        assert_bare(server, own(ended));
+        assert_purged(server, gone);
+        assert_purged(server, own(ended));
         assert_whole(server, stays, VaultStatus::Active);
         assert_eq!(stored(server, own(namespace)).0.status, VaultStatus::Active);
     })
     .await;
     for node in cluster.nodes() {
         is_refused(&node, gone, "VAULT_DELETED").await;
-        node.put_in_time(stays, "once more", b"1").await;
+        node.put_with_retry(stays, "once more", b"1").await;
         is_sound(&node, stays).await;
     }
 }
@@ -183,7 +185,7 @@ async fn purge_reaches_lagging_node_by_log_and_by_snapshot() {
     let node = cluster.node(0);
     for &vault in &vaults {
         for number in 0..20 {
-            node.put_in_time(vault, &format!("key{number}"), b"value").await;
+            node.put_with_retry(vault, &format!("key{number}"), b"value").await;
         }
     }
     cluster.level(&vaults).await;
@@ -194,14 +196,14 @@ async fn purge_reaches_lagging_node_by_log_and_by_snapshot() {
     wait_same_applied(&cluster).await;
     assert_eq!(cluster.metric(AWAY, "ledger_snapshots_installed_total").await, 0.0, "by log");
     cluster.servers[AWAY].kill();
-    assert_bare(&cluster.servers[AWAY], by_log);
+    assert_purged(&cluster.servers[AWAY], by_log);
 
     let ends = log_ends(&cluster.node(0)).await;
     eventually("the vault is deleted", || delete_vault(&node, by_snapshot)).await;
     wait_purged(&cluster, 2.0).await;
     let client = cluster.client().await;
     let mut load = Load::start(&client, &[stays], 2);
-    while !is_outrun(&cluster, SHARD, &ends).await {
+    while !is_log_truncated_past(&cluster, SHARD, &ends).await {
         load.wait_more(5).await;
     }
     cluster.resume(AWAY).await;
@@ -219,9 +221,9 @@ async fn purge_reaches_lagging_node_by_log_and_by_snapshot() {
     }
     for number in 0..3 {
         cluster.servers[number].stop().await.unwrap();
-        assert_bare(&cluster.servers[number], by_log);
-        assert_bare(&cluster.servers[number], by_snapshot);
+        assert_purged(&cluster.servers[number], by_log);
+        assert_purged(&cluster.servers[number], by_snapshot);
         cluster.resume(number).await;
     }
-    cluster.node(AWAY).put_in_time(stays, "after", b"1").await;
+    cluster.node(AWAY).put_with_retry(stays, "after", b"1").await;
 }

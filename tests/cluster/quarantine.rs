@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ledger_cli::replicas::wait_level;
+use ledger_cli::replicas::wait_converged;
 use ledger_client::ClientConfig;
 use ledger_proof::{BlockHeader, Frontier, hash};
 use ledger_shard::rows::{VaultRow, block_header_key, vault_row_key};
@@ -60,8 +60,8 @@ async fn diverged_replica_is_quarantined() {
     let vaults = cluster.vaults("forged", 2).await;
     let (vault, other) = (vaults[0], vaults[1]);
     for value in 0..2 {
-        cluster.node(0).put_in_time(vault, "key", &[value]).await;
-        cluster.node(0).put_in_time(other, "key", &[value]).await;
+        cluster.node(0).put_with_retry(vault, "key", &[value]).await;
+        cluster.node(0).put_with_retry(other, "key", &[value]).await;
     }
     cluster.level(&vaults).await;
     // The worst case: the victim is the leader, and is the preferred leader when it restarts.
@@ -92,19 +92,19 @@ async fn diverged_replica_is_quarantined() {
 
     until("another node leads", || cluster.leader(1), |leader| *leader != victim).await;
     // Requests to this node are forwarded to a replica with the true history.
-    let height = cluster.node(victim).put_in_time(vault, "key", b"through it").await;
+    let height = cluster.node(victim).put_with_retry(vault, "key", b"through it").await;
     let read = async || cluster.node(victim).read(vault, "key").await;
     assert_eq!(eventually("the node forwards reads", read).await, Some(b"through it".to_vec()));
     let here = cluster.replicas()[victim].tip(vault).await.unwrap_err();
     let ledger_cli::replicas::ReplicaError::Refused { status, .. } = here else { panic!("{here}") };
     assert_eq!(why(&status), (Code::FailedPrecondition, "VAULT_UNAVAILABLE".to_owned()));
     // The node's other vaults still work, and the rest of the cluster agrees.
-    let last = cluster.node(victim).put_in_time(other, "key", b"untouched").await;
+    let last = cluster.node(victim).put_with_retry(other, "key", b"untouched").await;
     let whole = cluster.replicas();
-    let tips = wait_level(&whole, &[other], WAIT_MAX).await.unwrap();
+    let tips = wait_converged(&whole, &[other], WAIT_MAX).await.unwrap();
     assert!(tips[&other].height >= last);
     let healthy = [whole[rest[0]].clone(), whole[rest[1]].clone()];
-    let tips = wait_level(&healthy, &[vault], WAIT_MAX).await.unwrap();
+    let tips = wait_converged(&healthy, &[vault], WAIT_MAX).await.unwrap();
     assert!(tips[&vault].height >= height);
 
     cluster.servers[victim].kill();
@@ -115,7 +115,7 @@ async fn diverged_replica_is_quarantined() {
 /// Writes until the node has detected that its replica of the vault diverged.
 async fn wait_quarantined(cluster: &Cluster, victim: usize, vault: VaultRef) {
     let found = async || {
-        cluster.node((victim + 1) % 3).put_in_time(vault, "key", b"goes on").await;
+        cluster.node((victim + 1) % 3).put_with_retry(vault, "key", b"goes on").await;
         diverged(cluster, victim).await
     };
     until("the replica is in quarantine", found, |count| *count == 1.0).await;
@@ -139,7 +139,7 @@ pub(super) async fn bystander(cluster: &Cluster) -> usize {
 pub(super) async fn forge(cluster: &mut Cluster, victim: usize, vault: VaultRef, rebuild: &str) {
     let tips = cluster.level(&[vault]).await;
     if tips[&vault].height % 2 == 1 {
-        cluster.node(victim).put_in_time(vault, "key", b"even").await;
+        cluster.node(victim).put_with_retry(vault, "key", b"even").await;
         cluster.level(&[vault]).await;
     }
     cluster.servers[victim].stop().await.unwrap();
@@ -152,7 +152,7 @@ pub(super) async fn forge(cluster: &mut Cluster, victim: usize, vault: VaultRef,
 async fn wait_healthy(cluster: &Cluster, victim: usize, vault: VaultRef) {
     let signed = cluster.metric(victim, "ledger_cosignatures_total").await;
     let signs = async || {
-        cluster.node((victim + 1) % 3).put_in_time(vault, "key", b"signed").await;
+        cluster.node((victim + 1) % 3).put_with_retry(vault, "key", b"signed").await;
         cluster.metric(victim, "ledger_cosignatures_total").await
     };
     until("the node signs the vault's history", signs, |count| *count > signed).await;
@@ -217,7 +217,7 @@ async fn quarantined_vault_is_repaired_from_peers() {
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vaults = cluster.vaults("forged", 2).await;
     let (vault, other) = (vaults[0], vaults[1]);
-    cluster.node(0).put_in_time(vault, "key", b"first").await;
+    cluster.node(0).put_with_retry(vault, "key", b"first").await;
     let victim = bystander(&cluster).await;
     let operator = Operator::of(&cluster);
     let line = format!("ledger-admin recover-vault --namespace forged --vault {}", vault.vault.0);
@@ -234,11 +234,12 @@ async fn quarantined_vault_is_repaired_from_peers() {
 
     forge(&mut cluster, victim, vault, "1").await;
     let counts = async || {
-        cluster.node((victim + 1) % 3).put_in_time(vault, "key", b"goes on").await;
+        cluster.node((victim + 1) % 3).put_with_retry(vault, "key", b"goes on").await;
         let rebuilt = cluster.metric(victim, "ledger_replicas_rebuilt_total").await;
         (rebuilt, diverged(&cluster, victim).await)
     };
-    until("the node repairs the vault automatically", counts, |one| one.0 >= 1.0 && one.1 == 0.0).await;
+    until("the node repairs the vault automatically", counts, |one| one.0 >= 1.0 && one.1 == 0.0)
+        .await;
     wait_healthy(&cluster, victim, vault).await;
 
     cluster.servers[victim].kill();

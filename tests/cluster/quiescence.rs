@@ -50,14 +50,15 @@ async fn quiesced_shards_send_no_heartbeats_fail_over_and_end_watches() {
     let victim_id = cluster.node(victim).status().await.unwrap().node.unwrap().node_id;
     let leader = async || other.shards().await.unwrap()[&4].leader_node_id;
     until("the idle shard fails over", leader, |node| ![0, victim_id].contains(node)).await;
-    assert_eq!(other.put_in_time(vaults[&4], "grant", b"revoked").await, 1);
+    assert_eq!(other.put_with_retry(vaults[&4], "grant", b"revoked").await, 1);
     assert_why(&end_of(blocks).await, Code::Unavailable, "NO_QUORUM");
     wait_quiesced(&cluster, &others).await;
     let silent = async || {
         let name = "ledger_raft_silent_members";
         cluster.metric(others[0], name).await + cluster.metric(others[1], name).await
     };
-    until("every leader reports the node as unresponsive", silent, |count| *count > SHARDS as f64).await;
+    until("every leader reports the node as unresponsive", silent, |count| *count > SHARDS as f64)
+        .await;
 
     drop(cut.send_replace(Box::new(|_, _| false)));
     wait_block(&cluster.replicas()[victim], vaults[&4], 1).await;

@@ -4,7 +4,7 @@
 use std::fs;
 
 use ledger::test_hooks::PLANNER_SPEED_VARIABLE;
-use ledger_cli::replicas::wait_level;
+use ledger_cli::replicas::wait_converged;
 use ledger_cli::vaults::make_vault;
 use ledger_proof::system_entity::recovery_key;
 use ledger_proto::internal::ProposeOutcome;
@@ -24,8 +24,12 @@ use super::returning::propose_as;
 use super::unknown_peers::probe;
 
 /// Fast elections, and a planner that places replicas within seconds.
-const SETTINGS: [(&str, &str); 4] =
-    [SOON_GONE, ("LEDGER_TICK_MS", "20"), (PLANNER_SPEED_VARIABLE, "15"), ("LEDGER_SHARDS", "3")];
+const SETTINGS: [(&str, &str); 4] = [
+    SHORT_SILENCE_TIMEOUT,
+    ("LEDGER_TICK_MS", "20"),
+    (PLANNER_SPEED_VARIABLE, "15"),
+    ("LEDGER_SHARDS", "3"),
+];
 /// The steps of a surviving replica's recovery. The test crashes its node at each one.
 const STEPS: [&str; 4] = ["begun", "applied", "vaults", "done"];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -77,9 +81,7 @@ async fn begin_hand_over(cluster: &Cluster, tool: &Tool, vault: VaultRef, target
     let mut moving = tool.command(&line).spawn().unwrap();
     let (node, key) = (cluster.node(0), hand_over_key(ShardId(1)));
     let record = async || node.read(VaultRef::SYSTEM, &key).await;
-    until("the move is recorded", record, |record| matches!(record, Ok(Some(_))))
-        .await
-        .unwrap();
+    until("the move is recorded", record, |record| matches!(record, Ok(Some(_)))).await.unwrap();
     moving.kill().unwrap();
     moving.wait().unwrap();
 }
@@ -97,15 +99,15 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
     vaults.push(vault_in(&cluster.client().await, "moving", 1).await);
     let cluster_id = cluster_id(&cluster, 0).await;
     for vault in &vaults {
-        cluster.node(0).put_in_time(*vault, "kept", b"1").await;
+        cluster.node(0).put_with_retry(*vault, "kept", b"1").await;
     }
     cluster.level(&vaults).await;
     let tool = Tool::of(&cluster);
     tool.json(&format!("--trust-on-first-use get {} --key kept", place(vaults[0])));
     begin_hand_over(&cluster, &tool, vaults[4], ShardId(2)).await;
-    (0..3).for_each(|number| dies_at(&mut cluster, number, None));
+    (0..3).for_each(|number| set_crash_step(&mut cluster, number, None));
     cluster.servers[0].kill();
-    cluster.node(1).put_in_time(vaults[0], "lost", b"1").await;
+    cluster.node(1).put_with_retry(vaults[0], "lost", b"1").await;
     cluster.kill_all();
     resume_alone(&mut cluster, 0).await;
     let operator = Operator::of(&cluster);
@@ -128,7 +130,7 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
     let node = cluster.node(0);
     for vault in &vaults {
         assert_eq!(node.read(*vault, "kept").await.unwrap().as_deref(), Some(&b"1"[..]));
-        node.put_in_time(*vault, "after", b"2").await;
+        node.put_with_retry(*vault, "after", b"2").await;
     }
     assert_eq!(node.read(vaults[0], "lost").await.unwrap(), None);
     operator.eventually_says("ledger-admin cluster-status", 10, "4 shards: 1 of 3 replicas").await;
@@ -146,11 +148,11 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
     until("it stays out", log, |log| log.contains("waiting for peers to accept this node")).await;
     for number in [1, 2] {
         cluster.start_empty(number);
-        cluster.servers[number].wait_ready(READY_TIME_MAX).await.unwrap();
+        cluster.servers[number].wait_ready(READY_TIMEOUT).await.unwrap();
     }
     wait_three_voters(&cluster.client().await, &[]).await;
     for vault in &vaults {
-        cluster.node(1).put_in_time(*vault, "last", b"3").await;
+        cluster.node(1).put_with_retry(*vault, "last", b"3").await;
     }
     cluster.level(&vaults).await;
     tool.json(&format!("get {} --key last", place(vaults[0])));
@@ -166,14 +168,14 @@ async fn quorum_recovery_finishes_despite_corrupt_moving_vault() {
         *vault = vault_in(&client, "a", 1).await;
     }
     for vault in vaults {
-        cluster.node(0).put_in_time(vault, "kept", b"1").await;
+        cluster.node(0).put_with_retry(vault, "kept", b"1").await;
     }
     cluster.level(&vaults).await;
     let [unwanted, sound, damaged] = vaults;
     let (tool, cluster_id) = (Tool::of(&cluster), cluster_id(&cluster, 0).await);
     begin_hand_over(&cluster, &tool, damaged, ShardId(2)).await;
     for number in 0..3 {
-        dies_at(&mut cluster, number, None);
+        set_crash_step(&mut cluster, number, None);
         cluster.servers[number].kill();
     }
     let store = open_store(&cluster.servers[0].spec().data_dir);
@@ -187,7 +189,7 @@ async fn quorum_recovery_finishes_despite_corrupt_moving_vault() {
     until_done(&tool, &format!("recover-quorum --lost 1,2 --confirm {cluster_id}")).await;
     wait_gone(cluster.node(0), "the move ends", &hand_over_key(ShardId(1))).await;
     wait_gone(cluster.node(0), "the recovery ends", &recovery_key(ShardId(1))).await;
-    cluster.node(0).put_in_time(sound, "after", b"2").await;
+    cluster.node(0).put_with_retry(sound, "after", b"2").await;
 
     // Deleting a corrupt vault would stop the only replica. That deletion waits without blocking other vaults.
     let client = cluster.client().await;
@@ -195,33 +197,37 @@ async fn quorum_recovery_finishes_despite_corrupt_moving_vault() {
     eventually("deletion of the corrupt vault is rejected", async || {
         impatient.delete_vault(unwanted).await.expect_err("the vault is corrupt");
         let log = cluster.servers[0].log_tail();
-        if log.contains("shard rejected vault creation or deletion step") { Ok(()) } else { Err(log) }
+        if log.contains("shard rejected vault creation or deletion step") {
+            Ok(())
+        } else {
+            Err(log)
+        }
     })
     .await;
-    cluster.node(0).put_in_time(sound, "last", b"3").await;
+    cluster.node(0).put_with_retry(sound, "last", b"3").await;
     client.delete_vault(sound).await.unwrap();
 }
 
 /// Sets the recovery step at which a node crashes after its next start.
-fn dies_at(cluster: &mut Cluster, number: usize, step: Option<&str>) {
+fn set_crash_step(cluster: &mut Cluster, number: usize, step: Option<&str>) {
     let step = step.map(|step| format!("recover::{step}=panic"));
     set_variable(cluster.servers[number].spec_mut(), POINTS, step.as_deref());
 }
 
 /// Restarts the node repeatedly, crashing it at each remaining step, and finally lets it finish.
-async fn die_at_each_step(cluster: &mut Cluster, number: usize) {
+async fn crash_at_each_step(cluster: &mut Cluster, number: usize) {
     for step in &STEPS[1..] {
-        dies_at(cluster, number, Some(step));
+        set_crash_step(cluster, number, Some(step));
         cluster.servers[number].resume().unwrap();
         assert!(!cluster.servers[number].wait_exit(WAIT_MAX).await.unwrap().success(), "{step}");
     }
-    dies_at(cluster, number, None);
+    set_crash_step(cluster, number, None);
     cluster.resume(number).await;
 }
 
 /// Asserts that a forged command from the surviving store cannot end the recovery of shard 1, which would leave its
 /// vaults closed.
-async fn assert_stays_open(cluster: &Cluster, survivor: Vec<u8>) {
+async fn assert_recovery_cannot_be_ended_by_others(cluster: &Cluster, survivor: Vec<u8>) {
     let leader = eventually("another node leads _system", async || {
         let status = cluster.node(3).status().await?;
         let leader = status.system.map(|system| system.leader_address).unwrap_or_default();
@@ -238,7 +244,7 @@ async fn assert_stays_open(cluster: &Cluster, survivor: Vec<u8>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let points = Points::new();
@@ -249,7 +255,7 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     let (hit, spared) = (vault_in(&client, "a", 1).await, vault_in(&client, "b", 2).await);
     let (other, kept) = (vault_in(&client, "a", 1).await, vault_in(&client, "a", 1).await);
     for vault in [hit, other, spared, kept] {
-        cluster.node(0).put_in_time(vault, "kept", b"1").await;
+        cluster.node(0).put_with_retry(vault, "kept", b"1").await;
     }
     let (tool, cluster_id) = (Tool::of(&cluster), cluster_id(&cluster, 0).await);
     let get = |vault, key| format!("--trust-on-first-use get {} --key {key}", place(vault));
@@ -262,7 +268,7 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     // Any write that node 0 lacks is lost with the other two nodes.
     eventually("node 0 catches up", async || {
         let replicas = cluster.replicas();
-        wait_level(&replicas[..3], &[hit, other, kept], POLL_INTERVAL).await
+        wait_converged(&replicas[..3], &[hit, other, kept], POLL_INTERVAL).await
     })
     .await;
     // Only the nodes that will be lost know that the shard took this vault back, under a new owner epoch.
@@ -273,12 +279,12 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     points.set("").await;
     let key = hand_over_key(ShardId(1));
     wait_gone(cluster.node(3), "the move ends without node 0", &key).await;
-    cluster.node(1).put_in_time(hit, "lost", b"1").await;
+    cluster.node(1).put_with_retry(hit, "lost", b"1").await;
     let seen = tool.json(&get(hit, "lost"));
     assert_eq!(seen["items"][0]["state"], "present");
     cluster.servers[1].kill();
     cluster.servers[2].kill();
-    dies_at(&mut cluster, 0, Some(STEPS[0]));
+    set_crash_step(&mut cluster, 0, Some(STEPS[0]));
     resume_alone(&mut cluster, 0).await;
     eventually("_system has a leader again", async || client.list_shards().await).await;
     let plan = until_done(&tool, "recover-quorum --lost 1,2").await;
@@ -292,14 +298,14 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     assert!(!cluster.servers[0].wait_exit(WAIT_MAX).await.unwrap().success());
     recovering.kill().unwrap();
     recovering.wait().unwrap();
-    assert_stays_open(&cluster, survivor).await;
-    die_at_each_step(&mut cluster, 0).await;
+    assert_recovery_cannot_be_ended_by_others(&cluster, survivor).await;
+    crash_at_each_step(&mut cluster, 0).await;
     wait_gone(cluster.node(3), "the shard finishes its recovery", &recovery_key(ShardId(1))).await;
 
-    cluster.node(0).put_in_time(hit, "after", b"2").await;
+    cluster.node(0).put_with_retry(hit, "after", b"2").await;
     assert_eq!(cluster.node(3).read(hit, "kept").await.unwrap().as_deref(), Some(&b"1"[..]));
     assert_eq!(cluster.node(3).read(hit, "lost").await.unwrap(), None);
-    cluster.node(0).put_in_time(kept, "after", b"2").await;
+    cluster.node(0).put_with_retry(kept, "after", b"2").await;
     assert_eq!(cluster.node(3).read(kept, "kept").await.unwrap().as_deref(), Some(&b"1"[..]));
     // A client that saw the lost write gets an error that says so. Other clients are unaffected.
     tool.refuses(&get(hit, "kept"), 2, &["history may have been lost"]);
@@ -313,5 +319,5 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
         assert!(said.contains("was removed from the cluster"), "{said}");
     }
     wait_three_voters(&client, &["1", "2"]).await;
-    cluster.node(4).put_in_time(hit, "last", b"3").await;
+    cluster.node(4).put_with_retry(hit, "last", b"3").await;
 }

@@ -28,7 +28,11 @@ pub(crate) async fn log_ends(node: &Node) -> BTreeMap<u64, u64> {
 }
 
 /// True once every running node has truncated the shard's log beyond `ends`.
-pub(crate) async fn is_outrun(cluster: &Cluster, shard: u64, ends: &BTreeMap<u64, u64>) -> bool {
+pub(crate) async fn is_log_truncated_past(
+    cluster: &Cluster,
+    shard: u64,
+    ends: &BTreeMap<u64, u64>,
+) -> bool {
     for node in cluster.running() {
         if node.shards().await.unwrap()[&shard].first_index <= ends[&shard] + 1 {
             return false;
@@ -38,9 +42,9 @@ pub(crate) async fn is_outrun(cluster: &Cluster, shard: u64, ends: &BTreeMap<u64
 }
 
 /// Writes to `_system` until its log is truncated beyond `ends`.
-async fn outrun_directory(cluster: &Cluster, client: &Client, ends: &BTreeMap<u64, u64>) {
+async fn truncate_system_log_past(cluster: &Cluster, client: &Client, ends: &BTreeMap<u64, u64>) {
     let mut made = 0;
-    while !is_outrun(cluster, SYSTEM, ends).await {
+    while !is_log_truncated_past(cluster, SYSTEM, ends).await {
         assert!(made < 10 * ENTRIES_MAX, "the log is not truncated after {made} namespaces");
         for _ in 0..20 {
             client.ensure_namespace(&format!("filler-{made}")).await.unwrap();
@@ -120,7 +124,10 @@ async fn lagging_replica_catches_up_from_log() {
     for node in cluster.running() {
         let status = node.shards().await.unwrap().remove(&SHARD).unwrap();
         assert!(status.last_index > ends[&SHARD], "nothing was missed: {status:?}");
-        assert!(status.first_index <= ends[&SHARD] + 1, "the missed entries were truncated: {status:?}");
+        assert!(
+            status.first_index <= ends[&SHARD] + 1,
+            "the missed entries were truncated: {status:?}"
+        );
     }
     cluster.resume(AWAY).await;
     // The shard is in use, but hibernated on the restarted node until its leader contacts it.
@@ -143,8 +150,8 @@ async fn lagging_replica_catches_up_from_snapshot() {
     load.wait_more(20).await;
     cluster.servers[AWAY].kill();
     let ends = log_ends(&cluster.node(0)).await;
-    outrun_directory(&cluster, &client, &ends).await;
-    while !is_outrun(&cluster, SHARD, &ends).await {
+    truncate_system_log_past(&cluster, &client, &ends).await;
+    while !is_log_truncated_past(&cluster, SHARD, &ends).await {
         load.wait_more(5).await;
     }
     // It restarts while writes continue.
@@ -155,7 +162,10 @@ async fn lagging_replica_catches_up_from_snapshot() {
     assert_held(&cluster.replicas(), &acknowledged).await;
     wait_same_applied(&cluster).await;
     let installed = cluster.metric(AWAY, "ledger_snapshots_installed_total").await;
-    assert!(installed >= 2.0, "expected snapshots of `_system` and the data shard, but {installed} were installed");
+    assert!(
+        installed >= 2.0,
+        "expected snapshots of `_system` and the data shard, but {installed} were installed"
+    );
     for number in 0..AWAY {
         let installed = cluster.metric(number, "ledger_snapshots_installed_total").await;
         assert_eq!(installed, 0.0, "node {number} was never down");
@@ -165,7 +175,7 @@ async fn lagging_replica_catches_up_from_snapshot() {
 
     // An installed snapshot is as durable as applied entries.
     cluster.servers[AWAY].kill();
-    cluster.node(0).put_in_time(vaults[0], "after", b"1").await;
+    cluster.node(0).put_with_retry(vaults[0], "after", b"1").await;
     cluster.resume(AWAY).await;
     assert_alike(&cluster, &vaults).await;
     assert_held(&cluster.replicas(), &acknowledged).await;
@@ -185,7 +195,7 @@ async fn snapshot_transfer_survives_sender_kill() {
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vault = cluster.vaults("slow", 1).await[0];
     let client = cluster.client().await;
-    cluster.node(0).put_in_time(vault, "before", b"1").await;
+    cluster.node(0).put_with_retry(vault, "before", b"1").await;
     cluster.servers[AWAY].kill();
     let ends = log_ends(&cluster.node(0)).await;
     let mut written = BTreeMap::new();
@@ -197,7 +207,12 @@ async fn snapshot_transfer_survives_sender_kill() {
         written.insert(key, value);
     }
     let what = "the entries that the stopped node needs are truncated";
-    until(what, || is_outrun(&cluster, SHARD, &ends), |is_outrun| *is_outrun).await;
+    until(
+        what,
+        || is_log_truncated_past(&cluster, SHARD, &ends),
+        |is_log_truncated_past| *is_log_truncated_past,
+    )
+    .await;
     // It serves at once, but is not ready until the snapshot is installed.
     cluster.servers[AWAY].resume().unwrap();
     eventually("the node reports its shards", || async { cluster.node(AWAY).shards().await }).await;

@@ -8,7 +8,7 @@ use std::io::{Read as _, Seek as _, SeekFrom};
 use super::alike::assert_alike;
 use super::harness::*;
 use super::load::{AcknowledgedWrites, Load, assert_held};
-use super::recovery::{SHORT_LOG, is_outrun, log_ends, wait_no_files};
+use super::recovery::{SHORT_LOG, is_log_truncated_past, log_ends, wait_no_files};
 
 const AWAY: usize = 2;
 /// The only data shard.
@@ -51,7 +51,7 @@ impl LaggingCluster {
         settings[2].1 = "10";
         let mut cluster = Cluster::start_with(3, &settings).await;
         let vaults = cluster.vaults("crashes", 2).await;
-        cluster.node(0).put_in_time(vaults[0], "first", b"1").await;
+        cluster.node(0).put_with_retry(vaults[0], "first", b"1").await;
         cluster.servers[AWAY].kill();
         let mut lagging = LaggingCluster { cluster, vaults, acknowledged: BTreeMap::new() };
         lagging.fall_behind().await;
@@ -68,7 +68,7 @@ impl LaggingCluster {
         }
         let client = cluster.client().await;
         let mut load = Load::start(&client, &self.vaults, 2);
-        while !is_outrun(cluster, SHARD, &ends).await {
+        while !is_log_truncated_past(cluster, SHARD, &ends).await {
             load.wait_more(5).await;
         }
         for (vault, written) in load.finish().await {
@@ -78,7 +78,7 @@ impl LaggingCluster {
 
     /// Waits until one of these servers blocks at its fail point, and returns its number. Sends reads, because shards
     /// hibernate after a restart until they are used.
-    async fn wait_hanging(&self, hanging: &[(usize, &str, u64)]) -> usize {
+    async fn wait_at_fail_point(&self, hanging: &[(usize, &str, u64)]) -> usize {
         let begun = Instant::now();
         loop {
             for &(number, point, since) in hanging {
@@ -109,18 +109,18 @@ impl LaggingCluster {
             arm(server, Some(point));
             let since = log_length(server);
             server.resume().unwrap();
-            assert_eq!(self.wait_hanging(&[(AWAY, point, since)]).await, AWAY);
+            assert_eq!(self.wait_at_fail_point(&[(AWAY, point, since)]).await, AWAY);
             self.cluster.servers[AWAY].kill();
         }
         arm(&mut self.cluster.servers[AWAY], None);
     }
 
     /// Asserts that all nodes run normally and are equal, with all acknowledged writes.
-    async fn assert_well(&self) {
+    async fn assert_healthy_and_identical(&self) {
         assert_alike(&self.cluster, &self.vaults).await;
         assert_held(&self.cluster.replicas(), &self.acknowledged).await;
         for (number, node) in self.cluster.nodes().iter().enumerate() {
-            node.put_in_time(self.vaults[1], &format!("through-{number}"), b"1").await;
+            node.put_with_retry(self.vaults[1], &format!("through-{number}"), b"1").await;
         }
         assert_alike(&self.cluster, &self.vaults).await;
         self.cluster.assert_ready().await;
@@ -144,7 +144,7 @@ async fn snapshot_receiver_survives_kill_at_every_step() {
     ];
     lagging.kill_receiver_at(&steps).await;
     lagging.cluster.resume(AWAY).await;
-    lagging.assert_well().await;
+    lagging.assert_healthy_and_identical().await;
 
     // The last steps again, on a running node.
     for step in ["install_rows", "install_flushed", "install_done"] {
@@ -152,7 +152,7 @@ async fn snapshot_receiver_survives_kill_at_every_step() {
         lagging.fall_behind().await;
         lagging.kill_receiver_at(&[step]).await;
         lagging.cluster.resume(AWAY).await;
-        lagging.assert_well().await;
+        lagging.assert_healthy_and_identical().await;
     }
 }
 
@@ -169,7 +169,7 @@ async fn snapshot_sender_survives_kill_at_every_step() {
     }
     lagging.cluster.servers[AWAY].resume().unwrap();
     while !hanging.is_empty() {
-        let number = lagging.wait_hanging(&hanging).await;
+        let number = lagging.wait_at_fail_point(&hanging).await;
         hanging.retain(|(other, ..)| *other != number);
         let server = &mut lagging.cluster.servers[number];
         server.kill();
@@ -190,7 +190,7 @@ async fn snapshot_sender_survives_kill_at_every_step() {
         }
         lagging.cluster.servers[number].wait_ready(WAIT_MAX).await.unwrap();
     }
-    lagging.assert_well().await;
+    lagging.assert_healthy_and_identical().await;
 }
 
 fn start_with_point<'a>(

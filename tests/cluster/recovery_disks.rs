@@ -17,7 +17,8 @@ use super::load::{Load, assert_held};
 use super::proofs::{self, set, verifying};
 
 /// Two data shards besides `_system`, and a short tick for fast elections.
-const SETTINGS: [(&str, &str); 3] = [SOON_GONE, ("LEDGER_SHARDS", "2"), ("LEDGER_TICK_MS", "20")];
+const SETTINGS: [(&str, &str); 3] =
+    [SHORT_SILENCE_TIMEOUT, ("LEDGER_SHARDS", "2"), ("LEDGER_TICK_MS", "20")];
 /// Shards of the cluster, including `_system`.
 const SHARDS: usize = 3;
 /// After a store has been unresponsive for this long, its peers no longer consider it live.
@@ -128,7 +129,7 @@ async fn replace_disk(leads_directory: bool) -> ReplacedDisk {
 }
 
 /// Stops another node, so that writes depend on the new node's vote.
-async fn assert_its_vote_counts(replaced: &mut ReplacedDisk) {
+async fn assert_new_node_votes(replaced: &mut ReplacedDisk) {
     let ReplacedDisk { cluster, vaults, victim, .. } = replaced;
     let other = (*victim + 1) % 3;
     cluster.servers[other].kill();
@@ -151,7 +152,7 @@ async fn assert_its_vote_counts(replaced: &mut ReplacedDisk) {
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_disk_of_follower_is_refilled_and_old_disk_rejected() {
     let mut replaced = replace_disk(false).await;
-    assert_its_vote_counts(&mut replaced).await;
+    assert_new_node_votes(&mut replaced).await;
     // The old disk under its old name, on other ports.
     let ReplacedDisk { cluster, vaults, victim, old_disk } = replaced;
     let mut spec = cluster.spare("old");
@@ -166,13 +167,13 @@ async fn replaced_disk_of_follower_is_refilled_and_old_disk_rejected() {
         assert!(!said.contains("node is serving"), "the old disk served before it exited: {said}");
     }
     cluster.assert_ready().await;
-    cluster.node(victim).put_in_time(vaults[0], "still", b"1").await;
+    cluster.node(victim).put_with_retry(vaults[0], "still", b"1").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_disk_of_system_leader_is_refilled() {
     let mut replaced = replace_disk(true).await;
-    assert_its_vote_counts(&mut replaced).await;
+    assert_new_node_votes(&mut replaced).await;
     replaced.cluster.assert_ready().await;
 }
 
@@ -221,7 +222,7 @@ async fn copied_disk_is_rejected_during_and_after_its_original() {
     assert!(said.contains(COPY), "{said}");
     cluster.assert_ready().await;
     let through = Node::at(&cluster.servers[original].address());
-    through.put_in_time(vault, "k", b"3").await;
+    through.put_with_retry(vault, "k", b"3").await;
     assert_eq!(through.read(vault, "k").await.unwrap().as_deref(), Some(&b"3"[..]));
 
     // Start a copy in place of the original, with the same boot counter, after the original has been down for a while.

@@ -40,7 +40,7 @@ async fn pages(nodes: &[Node], vault: VaultRef, first: usize) -> (Vec<String>, u
     (found, heights[0])
 }
 
-async fn what_is_no_type_or_token_is_refused(node: &Node, vault: VaultRef) {
+async fn invalid_type_or_token_is_rejected(node: &Node, vault: VaultRef) {
     for text in ["", "doc:", "d\0c"] {
         let refused = node.reads().list_resources(list(vault, text)).await;
         assert_refused(refused, Code::InvalidArgument, "INVALID_ARGUMENT");
@@ -85,7 +85,7 @@ async fn resource_list_has_no_duplicates_and_one_height() {
             let answer = node.reads().list_resources(request).await.unwrap().into_inner();
             assert_eq!((&answer.resources, answer.block_height), (listed, *height));
         }
-        what_is_no_type_or_token_is_refused(node, vault).await;
+        invalid_type_or_token_is_rejected(node, vault).await;
     }
     let options = ListOptions { page_items: 2, ..ListOptions::default() };
     let mut reported = cluster.client().await.list_resources(vault, "doc", options).unwrap();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ledger::cluster::commands::system_entry;
-use ledger_cli::replicas::wait_level;
+use ledger_cli::replicas::wait_converged;
 use ledger_proof::system_entity::{ShardEntity, SystemEntity as _, shard_key};
 use ledger_proto::internal::commands_client::CommandsClient;
 use ledger_proto::internal::{ProposeOutcome, ProposeRequest};
@@ -142,7 +142,7 @@ pub(super) async fn wait_destroyed(cluster: &Cluster, node: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_replica_is_deleted_and_node_can_host_shard_again() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let mut cluster = four_nodes("1").await;
@@ -174,20 +174,20 @@ async fn removed_replica_is_deleted_and_node_can_host_shard_again() {
 
     // The vote of the node that got the shard back counts, and it has everything.
     cluster.servers[3].kill();
-    cluster.node(0).put_in_time(vault, "by-two", b"1").await;
+    cluster.node(0).put_with_retry(vault, "by-two", b"1").await;
     let back = cluster.node(1);
     let read = eventually("the node serves the shard again", || back.read(vault, "by-two")).await;
     assert_eq!(read.as_deref(), Some(&b"1"[..]));
     cluster.resume(3).await;
     let mut replicas = cluster.replicas();
     replicas.remove(2);
-    wait_level(&replicas, &[vault], WAIT_MAX).await.unwrap();
+    wait_converged(&replicas, &[vault], WAIT_MAX).await.unwrap();
     assert_held(&replicas, &acknowledged).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_change_in_progress_cannot_be_finished_by_forged_command() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let mut cluster = four_nodes("1").await;

@@ -26,7 +26,7 @@ fn random_bytes(count: usize) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_disk_replacement_gated_on_readiness_loses_no_data() {
     let settings = [
-        SOON_GONE,
+        SHORT_SILENCE_TIMEOUT,
         ("LEDGER_SHARDS", "6"),
         ("LEDGER_TICK_MS", "20"),
         ("LEDGER_SNAPSHOT_BYTES_PER_SECOND", "1048576"),
@@ -76,7 +76,7 @@ async fn flood(client: Client, vault: VaultRef, (count, stop): (Arc<AtomicU64>, 
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_is_restored_under_heavy_write_load() {
     let settings = [
-        SOON_GONE,
+        SHORT_SILENCE_TIMEOUT,
         ("LEDGER_SHARDS", "1"),
         ("LEDGER_TICK_MS", "20"),
         ("LEDGER_RAFT_LOG_BYTES_MAX", "65536"),
@@ -159,8 +159,9 @@ async fn shard_without_quorum_does_not_block_vault_creation_elsewhere() {
     for made in 0..2 * (5 - dead) {
         let next =
             tokio::time::timeout(QUICKLY.saturating_sub(begun.elapsed()), making.join_next());
-        let next =
-            next.await.unwrap_or_else(|_| panic!("only {made} vaults were created; {dead} shards have no quorum"));
+        let next = next.await.unwrap_or_else(|_| {
+            panic!("only {made} vaults were created; {dead} shards have no quorum")
+        });
         next.unwrap().unwrap().unwrap();
     }
     cluster.signal(&gone, Signal::CONT);

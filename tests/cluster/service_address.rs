@@ -115,7 +115,10 @@ async fn load_balancer_address_keeps_serving_when_node_dies() {
     until("a third is written", count, |count| *count >= WRITERS * WRITES / 3).await;
     let victim = cluster.leader(1).await;
     cluster.servers[victim].kill();
-    assert!(done.load(Ordering::SeqCst) < WRITERS * WRITES, "the writes finished before the node was killed");
+    assert!(
+        done.load(Ordering::SeqCst) < WRITERS * WRITES,
+        "the writes finished before the node was killed"
+    );
     while let Some(ended) = writers.join_next().await {
         ended.unwrap();
     }

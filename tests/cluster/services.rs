@@ -29,7 +29,7 @@ const SERVICES: [&str; 14] = [
     "grpc.reflection.v1.ServerReflection",
 ];
 
-async fn health_is_reported_twice(node: &Node, vault: VaultRef) {
+async fn both_health_services_report(node: &Node, vault: VaultRef) {
     let mut standard = HealthClient::new(node.channel.clone());
     for service in ["", "liveness", "ledger.v1.Ledger"] {
         let request = HealthCheckRequest { service: service.to_owned() };
@@ -112,7 +112,7 @@ async fn status_names_the_cluster(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn health_reflection_limits_and_status_are_served() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let cluster = Cluster::start_with(3, &[("LEDGER_CLUSTER_DOMAIN", "test.ledger")]).await;
@@ -127,7 +127,7 @@ async fn health_reflection_limits_and_status_are_served() {
             if is_healthy { Ok(()) } else { Err(format!("{answer:?}")) }
         })
         .await;
-        health_is_reported_twice(&node, vault).await;
+        both_health_services_report(&node, vault).await;
         let (found, older) = (reflected(&line, "v1").await, reflected(&line, "v1alpha").await);
         for service in SERVICES {
             assert!(found.contains(service), "{service} is not in {found:?}");

@@ -31,7 +31,7 @@ fn recorded(server: &Server, origin: &Origin) -> Option<LastSignState> {
 async fn killed_at(cluster: &mut Cluster, vault: VaultRef, points: &Points, point: &str) -> u64 {
     points.set(&format!("{point}=pause\n")).await;
     let node = cluster.node(0);
-    let height = node.put_in_time(vault, point, b"value").await;
+    let height = node.put_with_retry(vault, point, b"value").await;
     let answer = tokio::time::timeout(ANSWER_MAX, fresh_note(&node, vault)).await;
     if let Ok(Ok(note)) = answer {
         panic!("a checkpoint of {} blocks was sent at {point}", note.size);
@@ -48,7 +48,7 @@ async fn signature_is_sent_only_after_its_record_is_durable() {
     let vault = cluster.vaults("promises", 1).await[0];
 
     // A signed checkpoint was sent: its record survives the process.
-    cluster.node(0).put_in_time(vault, "first", b"value").await;
+    cluster.node(0).put_with_retry(vault, "first", b"value").await;
     let node = cluster.node(0);
     let reported = eventually("a note", async || fresh_note(&node, vault).await).await;
     cluster.servers[0].kill();
@@ -87,7 +87,7 @@ async fn concurrent_checkpoints_never_regress_while_log_grows() {
     let cluster = Cluster::start(1).await;
     let vault = cluster.vaults("promises", 1).await[0];
     let node = cluster.node(0);
-    node.put_in_time(vault, "first", b"value").await;
+    node.put_with_retry(vault, "first", b"value").await;
     eventually("a note", async || fresh_note(&node, vault).await).await;
     let writing = tokio::spawn({
         let node = node.clone();

@@ -34,7 +34,7 @@ fn run(tool: &Tool, line: &str, rest: &[&str]) -> ToolOutput {
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
-fn assert_shown_as_text(what: &str, text: &str) {
+fn assert_escaped(what: &str, text: &str) {
     for line in text.lines() {
         assert!(!line.starts_with(FORGED), "{what}: {text:?}");
         let cells = line.replace('\t', "");
@@ -113,16 +113,16 @@ async fn cli_output_escapes_hostile_names_in_every_command() {
         let (code, answer, complaint) = run(&tool, &line, rest);
         assert_eq!(code, Some(0), "{line}: {complaint}");
         assert!(!answer.is_empty(), "{line}");
-        assert_shown_as_text(&line, &answer);
-        assert_shown_as_text(&line, &complaint);
+        assert_escaped(&line, &answer);
+        assert_escaped(&line, &complaint);
         // Saved proofs are never replaced.
         let line = line.replace("--save-proof ", "--save-proof second-");
         let (_, json, _) = run(&tool, &format!("-o json {line}"), rest);
-        assert_shown_as_text(&line, &json);
+        assert_escaped(&line, &json);
         let values = serde_json::Deserializer::from_str(&json).into_iter::<Value>();
         assert!(values.map(Result::unwrap).count() > 0, "{line}: {json}");
     }
-    assert_refusals_are_shown_as_text(&tool, &place, &gone);
+    assert_errors_are_escaped(&tool, &place, &gone);
     // Machine-readable output is exact.
     let (_, json, _) = run(&tool, &format!("get {place} -o json -k"), &[HOSTILE]);
     let read: Value = serde_json::from_str(&json).unwrap();
@@ -130,10 +130,10 @@ async fn cli_output_escapes_hostile_names_in_every_command() {
     let (_, lines, _) = run(&tool, &format!("export {place} --only relationships -"), &[]);
     let exported: Value = serde_json::from_str(&lines).unwrap();
     assert_eq!(exported["subject"], HOSTILE);
-    assert_shown_as_text("the node's log", &cluster.servers[0].log_tail());
+    assert_escaped("the node's log", &cluster.servers[0].log_tail());
 }
 
-fn assert_refusals_are_shown_as_text(tool: &Tool, place: &str, gone: &str) {
+fn assert_errors_are_escaped(tool: &Tool, place: &str, gone: &str) {
     let refused: &[(&str, &[&str])] = &[
         ("put {place} --value v --if-absent --key", &[HOSTILE]),
         ("namespace get", &[gone]),
@@ -149,7 +149,7 @@ fn assert_refusals_are_shown_as_text(tool: &Tool, place: &str, gone: &str) {
         let line = line.replace("{place}", place);
         let (code, answer, complaint) = run(tool, &line, rest);
         assert!(code != Some(0) && !complaint.is_empty(), "{line}: {answer}");
-        assert_shown_as_text(&line, &complaint);
+        assert_escaped(&line, &complaint);
     }
 }
 
@@ -302,8 +302,5 @@ fn csv_header_is_not_imported_as_grant() {
     }
     std::fs::write(folder.path().join("a.csv"), format!("Objekt,Recht,Person\r\n{row}")).unwrap();
     let said = tool.fails("import -n 1 -v 1 --dry-run a.csv", 1);
-    assert!(
-        said.contains("a.csv: line 1: ") && said.contains("nor a known header"),
-        "{said}"
-    );
+    assert!(said.contains("a.csv: line 1: ") && said.contains("nor a known header"), "{said}");
 }

@@ -174,7 +174,7 @@ impl Attacker {
 }
 
 /// Requests registration as a new unknown peer with a random name.
-pub(super) async fn join_as_one_more(to: &str) -> Result<Result<u64, Refusal>, Broken> {
+pub(super) async fn join_with_random_name(to: &str) -> Result<Result<u64, Refusal>, Broken> {
     let one_more = Attacker::of(&try_probe(to).await?, "127.0.0.1:1");
     let name = format!("flood-{:x}", rand::random::<u64>());
     let identity = PeerIdentity { name, node_id: 0, ..one_more.identity.clone() };
@@ -192,7 +192,7 @@ pub(super) async fn hello(address: &str, identity: PeerIdentity) -> Result<PeerI
 
 #[tokio::test(flavor = "multi_thread")]
 async fn impersonation_cannot_evict_healthy_node() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let mut cluster = Cluster::start(3).await;
@@ -224,7 +224,7 @@ async fn impersonation_cannot_evict_healthy_node() {
             assert_eq!(refusal.reason(), RefusalReason::Unproved, "{refusal:?}");
         }
         cluster.resume(number).await;
-        cluster.node(number).put_in_time(vault, "still", b"here").await;
+        cluster.node(number).put_with_retry(vault, "still", b"here").await;
     }
     for number in 0..3 {
         assert!(cluster.metric(number, "ledger_peer_rejecting_voters").await < 1.0);
@@ -247,7 +247,7 @@ async fn assert_methods_require_member_pass(address: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_rejects_stolen_identity_and_is_rate_limited() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let cluster = Cluster::start(3).await;
@@ -282,7 +282,7 @@ async fn join_rejects_stolen_identity_and_is_rate_limited() {
 
     let (begun, mut joined) = (Instant::now(), 0_u32);
     for _ in 0..30 {
-        match join_as_one_more(&leader).await.unwrap() {
+        match join_with_random_name(&leader).await.unwrap() {
             Ok(_) => joined += 1,
             Err(refusal) => assert!(refusal.detail.contains("join rate limit"), "{refusal:?}"),
         }
@@ -298,7 +298,7 @@ async fn join_rejects_stolen_identity_and_is_rate_limited() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_secret_is_required_to_replace_lost_node() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let secrets = tempfile::tempdir().unwrap();
@@ -330,7 +330,7 @@ async fn join_secret_is_required_to_replace_lost_node() {
 
     // The real node returns unaffected. A new node can join while the secret is being rotated.
     cluster.resume(2).await;
-    cluster.node(2).put_in_time(vault, "back", b"1").await;
+    cluster.node(2).put_with_retry(vault, "back", b"1").await;
     let both = file("both", &format!("{SECRET}\nthe secret that was before it\n"));
     cluster.add("fourth", &[("LEDGER_JOIN_SECRET_FILE", &both)]).await;
 }
@@ -371,7 +371,7 @@ async fn bootstrap_continues_after_promise_to_vanished_peer() {
     assert!(matches!(answer, Some(promise_response::Answer::Promised(_))), "{answer:?}");
     assert_eq!(probe(&address).await.promise, genesis.encode(), "the node keeps its promise");
     let _others = start_all(others).await.unwrap();
-    first.wait_ready(READY_TIME_MAX).await.unwrap();
+    first.wait_ready(READY_TIMEOUT).await.unwrap();
 }
 
 /// A raft-rs heartbeat with a very old term, to which every receiver responds.

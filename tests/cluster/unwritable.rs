@@ -12,7 +12,7 @@ const WRITERS: [(&str, &str); 3] = [
 ];
 
 /// Errors name the file or its directory, and an incomplete file never gets the final name.
-pub(super) fn what_cannot_be_written_is_said(tool: &Tool) {
+pub(super) fn output_errors_are_reported(tool: &Tool) {
     std::fs::write(tool.folder.join("plain"), "").unwrap();
     for (line, file) in WRITERS {
         // Not even root can create a file in the first, and the second is not a directory.

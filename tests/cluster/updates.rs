@@ -102,13 +102,13 @@ async fn new_cluster_uses_latest_feature_level_and_rejects_older_release() {
     assert!(said.contains(&format!("the cluster has feature level {NEXT_RELEASE}")), "{said}");
     install(older.spec_mut(), NEXT_RELEASE);
     older.resume().unwrap();
-    older.wait_ready(READY_TIME_MAX).await.unwrap();
+    older.wait_ready(READY_TIMEOUT).await.unwrap();
     cluster.node(0).put(vault, "still", b"here").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_commands_are_rejected_until_feature_level_is_raised() {
-    if !may_be_open() {
+    if !may_run_without_authorization() {
         return;
     }
     let before = (ELASTIC_LEVEL - 1).to_string();

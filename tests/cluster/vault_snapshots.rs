@@ -108,13 +108,13 @@ async fn vault_snapshot_can_be_imported() {
     assert_eq!((&imported["entities"], &imported["relationships"]), (&4.into(), &MANY.into()));
     assert_eq!(exported(&tool, copy, ""), text);
 
-    by_the_tool(&cluster, &tool, vault).await;
+    snapshot_through_cli(&cluster, &tool, vault).await;
     are_refused(&cluster, vault).await;
-    the_directory_is_written_too(&cluster, vault).await;
+    system_and_namespace_snapshots_work(&cluster, vault).await;
 }
 
 /// The CLI prints the node, and rejects files that do not match their manifest.
-async fn by_the_tool(cluster: &Cluster, tool: &Tool, vault: VaultRef) {
+async fn snapshot_through_cli(cluster: &Cluster, tool: &Tool, vault: VaultRef) {
     let mut heights = Vec::new();
     for round in 0..4_u8 {
         let height = cluster.node(0).put(vault, "round", &[round]).await.unwrap();
@@ -149,7 +149,7 @@ async fn are_refused(cluster: &Cluster, vault: VaultRef) {
 }
 
 /// Snapshots of `_system`, and of a namespace's own entities, which a request without a vault refers to.
-async fn the_directory_is_written_too(cluster: &Cluster, vault: VaultRef) {
+async fn system_and_namespace_snapshots_work(cluster: &Cluster, vault: VaultRef) {
     let (_, path) = whole(cluster, 0, VaultRef::SYSTEM).await;
     assert!(std::fs::read_to_string(path).unwrap().lines().count() > 4, "nodes, shards, vaults");
     let own = VaultRef { vault: VaultId(0), ..vault };

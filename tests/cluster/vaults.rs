@@ -47,7 +47,7 @@ async fn reads_as_empty(node: &Node, vault: VaultRef) {
 }
 
 /// The setting allows writes to create vaults, but never namespaces.
-async fn namespaces_are_not_made_by_writes(node: &Node) {
+async fn writes_do_not_create_namespaces(node: &Node) {
     let nowhere = VaultRef::new(4_711, 77);
     for answer in [
         node.put(nowhere, "a", b"1").await.map(drop),
@@ -93,7 +93,7 @@ async fn vault_is_created_by_first_write() {
             assert_eq!(other.read(vault, "a").await.unwrap().as_deref(), Some(&b"1"[..]));
         }
         reads_as_empty(node, of_id(900 + chosen)).await;
-        namespaces_are_not_made_by_writes(node).await;
+        writes_do_not_create_namespaces(node).await;
     }
     first_writes_may_race(&nodes, of_id(78)).await;
 

@@ -77,11 +77,11 @@ fn refusal(streamed: &Streamed) -> &v1::Refusal {
 
 fn counted(vault: VaultRef, client: &str, sequence: u64) -> v1::WriteRequest {
     let set = set(&format!("counted/{client}"), &sequence.to_be_bytes());
-    counted_write(vault, client, sequence, set)
+    sequenced_write(vault, client, sequence, set)
 }
 
 /// Every response and error is the same as for `Write`, and a rejected write does not affect others.
-async fn answers_are_those_of_single_writes(node: &Node, vault: VaultRef) {
+async fn stream_responses_match_unary_writes(node: &Node, vault: VaultRef) {
     let mut stream = Stream::open(node).await;
     let repeated = write_request(vault, vec![set("again", b"1")]);
     stream.send(7, Some(repeated.clone()));
@@ -117,7 +117,7 @@ async fn answers_are_those_of_single_writes(node: &Node, vault: VaultRef) {
 }
 
 /// Writes with ascending sequence numbers are proposed in arrival order, whichever node is the leader.
-async fn counted_writes_keep_their_order(node: &Node, vaults: &[VaultRef], client: &str) {
+async fn sequenced_writes_keep_their_order(node: &Node, vaults: &[VaultRef], client: &str) {
     let mut stream = Stream::open(node).await;
     const EACH: u64 = 60;
     let all = vaults.len() as u64;
@@ -140,7 +140,7 @@ async fn counted_writes_keep_their_order(node: &Node, vaults: &[VaultRef], clien
 }
 
 /// A client that sends far more than the window before reading any response loses nothing.
-async fn a_flood_is_answered_whole(node: &Node, vault: VaultRef) {
+async fn flood_gets_all_responses(node: &Node, vault: VaultRef) {
     let mut stream = Stream::open(node).await;
     for number in 0..FLOOD {
         let key = format!("flood/{number}");
@@ -158,10 +158,10 @@ async fn write_stream_matches_unary_writes_on_every_node() {
     let cluster = Cluster::start(3).await;
     let vaults = cluster.vaults("streams", 4).await;
     for (number, node) in cluster.nodes().iter().enumerate() {
-        answers_are_those_of_single_writes(node, vaults[number]).await;
-        counted_writes_keep_their_order(node, &vaults, &format!("counting-{number}")).await;
+        stream_responses_match_unary_writes(node, vaults[number]).await;
+        sequenced_writes_keep_their_order(node, &vaults, &format!("counting-{number}")).await;
     }
-    a_flood_is_answered_whole(&cluster.node(0), vaults[0]).await;
+    flood_gets_all_responses(&cluster.node(0), vaults[0]).await;
     cluster.assert_ready().await;
 }
 

@@ -13,7 +13,7 @@ const VAULTS: usize = 6;
 const ROUNDS: usize = 20;
 
 /// Each acknowledged write is visible at once through every node, whichever node accepted it.
-async fn write_here_read_everywhere(nodes: &[Node], vaults: &[VaultRef]) {
+async fn writes_are_visible_on_all_nodes(nodes: &[Node], vaults: &[VaultRef]) {
     let mut writers = JoinSet::new();
     for (number, &vault) in vaults.iter().enumerate() {
         let nodes = nodes.to_vec();
@@ -53,7 +53,7 @@ async fn conditions_see_the_state(node: &Node, vault: VaultRef) {
 }
 
 /// The operations of a batch are all executed, in one block, or none.
-async fn batches_are_whole(node: &Node, vault: VaultRef) {
+async fn batches_are_atomic(node: &Node, vault: VaultRef) {
     let batch = |parts: Vec<Vec<v1::Operation>>| v1::BatchWriteRequest {
         client_id: client_id("batches"),
         idempotency_key: rand::random::<[u8; 16]>().to_vec(),
@@ -91,7 +91,7 @@ async fn batches_are_whole(node: &Node, vault: VaultRef) {
 }
 
 /// The pages of a list are complete, on every node, at one height.
-async fn lists_are_whole(nodes: &[Node], vault: VaultRef) {
+async fn lists_are_complete(nodes: &[Node], vault: VaultRef) {
     let keys: BTreeSet<String> = (0..250).map(|number| format!("list/{number:04}")).collect();
     let operations = keys.iter().map(|key| set(key, key.as_bytes())).collect();
     nodes[0].write(vault, operations).await;
@@ -180,12 +180,12 @@ async fn writes_through_any_node_are_visible_on_all() {
     let cluster = Cluster::start(3).await;
     let vaults = cluster.vaults("writes", VAULTS).await;
     let nodes = cluster.nodes();
-    write_here_read_everywhere(&nodes, &vaults).await;
+    writes_are_visible_on_all_nodes(&nodes, &vaults).await;
     for (number, node) in nodes.iter().enumerate() {
         conditions_see_the_state(node, vaults[number]).await;
-        batches_are_whole(node, vaults[number]).await;
+        batches_are_atomic(node, vaults[number]).await;
     }
-    lists_are_whole(&nodes, vaults[3]).await;
+    lists_are_complete(&nodes, vaults[3]).await;
     watches_miss_nothing(&nodes, vaults[4]).await;
     nothing_is_forwarded_twice(&cluster, vaults[5]).await;
     cluster.assert_ready().await;
@@ -205,7 +205,7 @@ async fn write_retry_is_deduplicated() {
         assert_eq!(again.block_height, first.block_height);
         assert_eq!(again.assigned_sequence, first.assigned_sequence);
     }
-    let mut counted = counted_write(vault, "counts", 1, set("counted", b"1"));
+    let mut counted = sequenced_write(vault, "counts", 1, set("counted", b"1"));
     nodes[1].send(counted.clone()).await.unwrap();
     let repeated = nodes[2].rejection(counted.clone()).await;
     assert_eq!(repeated.code(), v1::WriteErrorCode::AlreadyCommitted);

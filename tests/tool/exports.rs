@@ -16,7 +16,7 @@ use crate::support::chain::bundle;
 const HEIGHT: u64 = 3;
 const CHUNKS: usize = 5;
 /// A delay longer than any test, to simulate a stalled node.
-const FOR_EVER: Duration = Duration::from_secs(3_600);
+const FOREVER: Duration = Duration::from_secs(3_600);
 const LINE: &str = "export out.jsonl";
 
 /// A chunk of the export: an entity and two relationships. Its cursor is the number of the next one.
@@ -56,7 +56,7 @@ fn send_two(node: &Arc<Node>) {
     *node.exports.delay.lock() = Duration::ZERO;
     let silent = node.clone();
     node.exports.answer(move |_, request| {
-        *silent.exports.delay.lock() = FOR_EVER;
+        *silent.exports.delay.lock() = FOREVER;
         let first = asked(request);
         let sent = (first..CHUNKS).take(2).map(|number| Ok(chunk(number)));
         Ok(sent.chain([Err(Status::unavailable("the node stops"))]).collect())

@@ -185,7 +185,10 @@ async fn history_marks_unverified_claims() {
         None => Ok(cluster.answer(request)),
     });
     let text = scene.says("history --key config");
-    assert!(text.contains("not verified: a node reports that earlier versions are not retained"), "{text}");
+    assert!(
+        text.contains("not verified: a node reports that earlier versions are not retained"),
+        "{text}"
+    );
     // Even without rows, the summary rests on a proof.
     scene.node.verified.answer(|_, _| Ok(v1::VerifiedGetResponse::default()));
     assert_eq!(scene.run("history -n id:7 --key config --limit 0").exit_code, Some(2));

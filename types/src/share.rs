@@ -83,7 +83,11 @@ mod tests {
         assert_eq!(chosen(4, 100, &[25, 25, 25, 25], 2), [1, 2]);
         assert_eq!(chosen(4, 100, &[40, 10, 30, 20], 2), [1, 2]);
         assert_eq!(chosen(6, 90, &[30, 30, 30], 3), [1]);
-        assert_eq!(chosen(2, 100, &[90, 10], 2), [1], "moving only the busy vault is the best split");
+        assert_eq!(
+            chosen(2, 100, &[90, 10], 2),
+            [1],
+            "moving only the busy vault is the best split"
+        );
     }
 
     #[test]

@@ -76,7 +76,7 @@ mod tests {
         Some(numbers)
     }
 
-    fn assert_stands_alone(module: &[u8]) {
+    fn assert_self_contained(module: &[u8]) {
         let sections = sections(module).expect("a module");
         assert!(sections.contains(&CODE) && !sections.contains(&IMPORTS), "{sections:?}");
         assert!(module.len() < MODULE_BYTES_MAX, "{} bytes", module.len());
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn committed_module_is_self_contained() {
-        assert_stands_alone(&fs::read(repository_root().join(MODULE)).unwrap());
+        assert_self_contained(&fs::read(repository_root().join(MODULE)).unwrap());
     }
 
     #[test]
@@ -101,7 +101,7 @@ mod tests {
             return ledger_test_support::skip("rebuild of verifier.wasm", reason);
         }
         let built = build(&repository_root()).unwrap();
-        assert_stands_alone(&fs::read(built).unwrap());
+        assert_self_contained(&fs::read(built).unwrap());
     }
 
     #[test]

@@ -37,14 +37,13 @@ pub fn check(page: &TextFile, texts: &[TextFile]) -> Vec<Finding> {
             crates.entry(directory).or_default().insert(path, read(file));
         }
     }
-    let circles: Vec<Vec<&str>> = crates.values().flat_map(circles_of).collect();
+    let circles: Vec<Vec<&str>> = crates.values().flat_map(cycles_of).collect();
     let rows = rows(&page.text);
     let mut findings = Vec::new();
     for circle in &circles {
         if !rows.iter().any(|row| covers(row, circle)) {
             let others = circle[1..].join(", ");
-            let message =
-                format!("import cycle with {others}; break it, or add it to {PAGE}");
+            let message = format!("import cycle with {others}; break it, or add it to {PAGE}");
             findings.push(Finding::new(circle[0], message));
         }
     }
@@ -148,7 +147,7 @@ fn names(path: &str) -> impl Iterator<Item = String> + '_ {
 }
 
 /// The import cycles of a crate, each as a sorted list of files.
-fn circles_of<'a>(modules: &Modules<'a>) -> Vec<Vec<&'a str>> {
+fn cycles_of<'a>(modules: &Modules<'a>) -> Vec<Vec<&'a str>> {
     let used = modules.iter().map(|(path, module)| (module.file, used_files(modules, path)));
     let used: BTreeMap<&'a str, BTreeSet<&'a str>> = used.collect();
     let reached = used.keys().map(|&file| (file, reached_files(&used, file)));

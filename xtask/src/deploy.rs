@@ -86,7 +86,11 @@ fn stateful_set_messages(set: &Value) -> Vec<String> {
     };
     expect(&["metadata", "name"], NAME, "operators type it");
     expect(&["spec", "serviceName"], NAME, "pods are addressed through the headless service");
-    expect(&["spec", "podManagementPolicy"], "Parallel", "bootstrap needs all initial members at once");
+    expect(
+        &["spec", "podManagementPolicy"],
+        "Parallel",
+        "bootstrap needs all initial members at once",
+    );
     let label = ["spec", "template", "metadata", "labels", NAME_LABEL];
     expect(&label, NAME, "selectors use it");
     expect(&["spec", "selector", "matchLabels", NAME_LABEL], NAME, "it selects the pods");

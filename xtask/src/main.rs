@@ -1,10 +1,6 @@
 //! Entry point of `cargo xtask`: runs the repository checks and prints their findings, prints the API reference, or
 //! starts a drill, or a chaos, hostile or simulator run.
-#![expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a CLI writes to stdout and stderr"
-)]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a CLI writes to stdout and stderr")]
 
 use std::io::Write as _;
 use std::path::Path;

@@ -7,7 +7,7 @@ use crate::{Finding, TextFile};
 pub const FILE_LINES_MAX: usize = 600;
 
 /// File names that do not describe their contents.
-const REFUSED_NAMES: &[&str] =
+const FORBIDDEN_FILE_NAMES: &[&str] =
     &["util", "utils", "helper", "helpers", "common", "manager", "misc", "shared"];
 /// Constructors of unbounded queues.
 const UNBOUNDED_QUEUES: &[&str] = &["unbounded_channel(", "unbounded()", "unbounded::<"];
@@ -26,7 +26,7 @@ const UNFINISHED_MARKS: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), c
 /// Crates whose results must be bit-identical on every machine.
 const FLOAT_FREE: &[&str] = &["types/src/", "proof/src/", "shard/core/src/"];
 /// Per crate directory: a dependency, and the only files or directories that may name it.
-pub const SOLE_NAMERS: &[(&str, &str, &[&str])] = &[
+pub const RESTRICTED_IMPORTS: &[(&str, &str, &[&str])] = &[
     ("shard/core/", "raft", &["shard/core/src/replica.rs", "shard/core/src/replica/"]),
     ("proof/", "rs_merkle", &["proof/src/transaction.rs"]),
 ];
@@ -42,7 +42,7 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
         report("must start with //! and a description of the module".into());
     }
     let stem = file.path.rsplit('/').next().unwrap_or("").trim_end_matches(".rs");
-    if REFUSED_NAMES.contains(&stem) {
+    if FORBIDDEN_FILE_NAMES.contains(&stem) {
         report(format!("`{stem}` is too generic; name the file after its concept"));
     }
     if let Some(message) = length_message(file) {
@@ -61,7 +61,7 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
             report(format!("`{word}` is not exact; replicas must compute the same bits"));
         }
     }
-    for (directory, dependency, namers) in SOLE_NAMERS {
+    for (directory, dependency, namers) in RESTRICTED_IMPORTS {
         let is_namer = |namer: &str| {
             file.path == *namer || (namer.ends_with('/') && file.path.starts_with(namer))
         };

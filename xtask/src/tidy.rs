@@ -50,7 +50,7 @@ pub fn repository_root() -> PathBuf {
 pub fn run(root: &Path) -> Result<Vec<Finding>, Error> {
     let repository = Repository::load(root)?;
     let packages = workspace::packages(root)?;
-    let mut findings = workspace::check_arrows(&packages);
+    let mut findings = workspace::check_crate_dependencies(&packages);
     findings.extend(workspace::check_owners(&packages));
     let unit_test_config = read(root, workspace::UNIT_TEST_CONFIG)?;
     findings.extend(workspace::check_debug_assertions(&unit_test_config, &packages));

@@ -122,17 +122,21 @@ pub fn packages(root: &Path) -> Result<Vec<Package>, Error> {
 }
 
 /// Checks the dependencies between the crates of the workspace.
-pub fn check_arrows(packages: &[Package]) -> Vec<Finding> {
+pub fn check_crate_dependencies(packages: &[Package]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for package in packages {
         let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == package.name) else {
-            findings.push(Finding::new(&package.name, "is missing from the dependency table in xtask/src/workspace.rs"));
+            findings.push(Finding::new(
+                &package.name,
+                "is missing from the dependency table in xtask/src/workspace.rs",
+            ));
             continue;
         };
         for dependency in &package.dependencies {
             let ours = packages.iter().any(|other| other.name == *dependency);
             if ours && dependency != TEST_SUPPORT && !allowed.contains(&dependency.as_str()) {
-                findings.push(Finding::new(&package.name, format!("may not depend on {dependency}")));
+                findings
+                    .push(Finding::new(&package.name, format!("may not depend on {dependency}")));
             }
         }
     }
@@ -221,19 +225,19 @@ mod tests {
     #[test]
     fn allowed_dependencies_pass() {
         let packages = [package("ledger-proof", &["ledger-types"]), package("ledger-types", &[])];
-        assert_eq!(check_arrows(&packages), []);
+        assert_eq!(check_crate_dependencies(&packages), []);
     }
 
     #[test]
     fn forbidden_dependency_is_reported() {
         let packages = [package("ledger-proof", &[]), package("ledger-types", &["ledger-proof"])];
-        let findings = check_arrows(&packages);
+        let findings = check_crate_dependencies(&packages);
         assert_eq!(findings, [Finding::new("ledger-types", "may not depend on ledger-proof")]);
     }
 
     #[test]
     fn crate_missing_from_table_is_reported() {
-        assert_eq!(check_arrows(&[package("ledger-extra", &[])]).len(), 1);
+        assert_eq!(check_crate_dependencies(&[package("ledger-extra", &[])]).len(), 1);
     }
 
     #[test]

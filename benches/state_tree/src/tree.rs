@@ -206,7 +206,9 @@ impl LedgerTree {
             });
             let proof = proof.expect("memory does not fail").expect("the start key exists");
             cost.bytes += proof.encode().len() as u64;
-            let ListProof::Page(page) = proof else { panic!("a proof with a start key must be a page") };
+            let ListProof::Page(page) = proof else {
+                panic!("a proof with a start key must be a page")
+            };
             timed(&mut cost.verify, || page.verify(&root, b"\x01")).expect("the proof holds");
         }
         cost

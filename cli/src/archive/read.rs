@@ -23,7 +23,7 @@ use thiserror::Error;
 use super::lineage::Lineage;
 use super::write::{chunk_summary, header, json, sha256, summary};
 use super::{
-    BUNDLE, CLUSTER, Chain, FILE_BYTES_MAX, FORMAT, HEAD, Head, MANIFEST, Manifest, VaultPlace,
+    BUNDLE, CLUSTER, Chain, FILE_BYTES_MAX, FORMAT, HEAD, Head, MANIFEST, Manifest, VaultMetadata,
     VaultSummary, chunk_name, deleted_name, folder,
 };
 
@@ -82,7 +82,7 @@ impl Fault {
 #[derive(Debug)]
 pub(crate) enum Part {
     /// Start of a vault.
-    Vault(VaultPlace),
+    Vault(VaultMetadata),
     /// The vault's next blocks, both in wire encoding and decoded.
     Blocks(Vec<(Vec<u8>, SavedBlock)>),
     /// End of a vault whose blocks match its signed checkpoint, with the hash of the checkpoint's text. Not emitted for
@@ -253,9 +253,11 @@ impl<R: Read> Files<'_, R> {
             false if vault == VaultRef::SYSTEM => {
                 self.peeked = Some((name, bytes));
                 let log_epoch = bundle.system_log_epoch;
-                VaultPlace { log_epoch, ..VaultPlace::default() }
+                VaultMetadata { log_epoch, ..VaultMetadata::default() }
             }
-            false => return Err(Fault::Damaged(format!("place.proof of vault {vault} is missing"))),
+            false => {
+                return Err(Fault::Damaged(format!("place.proof of vault {vault} is missing")));
+            }
         };
         let tip = format!("{}/tip.proof", folder(vault));
         let proof = self.expect(&tip)?;
@@ -317,7 +319,8 @@ fn tip_values(
     let verified = SavedProof::decode(proof).and_then(|proof| proof.verify(bundle, TimeRule::Any));
     let values = verified.map_err(unproved)?.into_values();
     let values = values.filter(|values| values.vault == vault && values.at_height.is_none());
-    values.ok_or_else(|| Fault::Damaged(format!("{name} is not a proof of the vault's latest state")))
+    values
+        .ok_or_else(|| Fault::Damaged(format!("{name} is not a proof of the vault's latest state")))
 }
 
 /// Like `tip_values`, for a proof of exactly these `_system` entities.
@@ -350,18 +353,18 @@ pub(crate) fn cluster_keys() -> [String; 2] {
 }
 
 /// Returns the `_system` keys that describe a vault: its namespace, the vault, and the namespace's vault ID sequence.
-pub(crate) fn place_keys(vault: VaultRef) -> [String; 3] {
+pub(crate) fn vault_metadata_keys(vault: VaultRef) -> [String; 3] {
     let counter = sequence_key(&format!("vault/{}", vault.namespace));
     [namespace_key(vault.namespace), vault_key(vault), counter]
 }
 
-/// Builds a `VaultPlace` from the three entities of `place_keys`.
+/// Builds a `VaultMetadata` from the three entities of `vault_metadata_keys`.
 pub(crate) fn place_of(
     namespace: &NamespaceEntity,
     entity: &VaultEntity,
     counter: SequenceEntity,
-) -> VaultPlace {
-    VaultPlace {
+) -> VaultMetadata {
+    VaultMetadata {
         namespace: entity.vault.namespace.0,
         name: namespace.name.clone(),
         vault: entity.vault.vault.0,
@@ -376,8 +379,8 @@ fn place(
     bundle: &TrustBundle,
     vault: VaultRef,
     name: &str,
-) -> Result<VaultPlace, Fault> {
-    let values = proved(proof, bundle, &place_keys(vault), name)?;
+) -> Result<VaultMetadata, Fault> {
+    let values = proved(proof, bundle, &vault_metadata_keys(vault), name)?;
     let (namespace, vault) = (entity(&values, 0, name)?, entity(&values, 1, name)?);
     Ok(place_of(&namespace, &vault, entity(&values, 2, name)?))
 }

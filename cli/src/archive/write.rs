@@ -11,8 +11,8 @@ use ledger_proof::{Reader, SavedBlock, TrustBundle, write_saved_block};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    BUNDLE, CHUNK_BYTES, CLUSTER, Chain, ChunkSummary, HEAD, Head, MANIFEST, Manifest, VaultPlace,
-    VaultSummary, chunk_name, deleted_name, folder,
+    BUNDLE, CHUNK_BYTES, CLUSTER, Chain, ChunkSummary, HEAD, Head, MANIFEST, Manifest,
+    VaultMetadata, VaultSummary, chunk_name, deleted_name, folder,
 };
 
 /// A snapshot that is being written.
@@ -23,7 +23,7 @@ pub(crate) struct SnapshotWriter<W: Write> {
 
 /// A vault whose blocks are being written.
 pub(crate) struct VaultWriter {
-    place: VaultPlace,
+    place: VaultMetadata,
     chain: Chain,
     proofs: Vec<String>,
     chunks: Vec<ChunkSummary>,
@@ -67,7 +67,7 @@ impl<W: Write> SnapshotWriter<W> {
     /// Starts a vault whose signed checkpoint is in `chain`. `_system` has no `place.proof`.
     pub(crate) fn begin(
         &mut self,
-        place: VaultPlace,
+        place: VaultMetadata,
         chain: Chain,
         proofs: (Option<&SavedProof>, &SavedProof),
     ) -> io::Result<VaultWriter> {
@@ -156,7 +156,7 @@ pub(super) fn chunk_summary(blocks: u64, bytes: &[u8]) -> ChunkSummary {
 
 /// Returns the manifest entry of a vault. Fails if its blocks do not match the signed checkpoint.
 pub(super) fn summary(
-    place: VaultPlace,
+    place: VaultMetadata,
     chain: &Chain,
     (proofs, chunks): (Vec<String>, Vec<ChunkSummary>),
 ) -> Result<VaultSummary, String> {

@@ -236,9 +236,15 @@ mod tests {
     #[test]
     fn invalid_first_row_rejects_whole_file() {
         let error = read(b"subject,relation,object\na:1,r,b:2\n", FileFormat::Csv, 9).unwrap_err();
-        assert!(error.to_string().contains("line 1: column 3: has the unknown name `object`"), "{error}");
+        assert!(
+            error.to_string().contains("line 1: column 3: has the unknown name `object`"),
+            "{error}"
+        );
         let error = read(b"Gr\xf6\xdfe,r,s\na:1,r,b:2\n", FileFormat::Csv, 9).unwrap_err();
-        assert!(error.to_string().contains("line 1: line: is not valid UTF-8 at byte 3"), "{error}");
+        assert!(
+            error.to_string().contains("line 1: line: is not valid UTF-8 at byte 3"),
+            "{error}"
+        );
         let (_, bad) = read(b"a:1,r,b:2\na:1,r,b\xfc\n", FileFormat::Csv, 9).unwrap();
         assert_eq!((bad[0].line, &*bad[0].fault.problem), (2, "is not valid UTF-8 at byte 8"));
         let (_, bad) = chunks("subject,relation,resource\nuser:a,viewer\n,viewer,doc:1\n", 9);

@@ -266,9 +266,18 @@ mod tests {
         let heading = "resource,relation,subject";
         for (lines, words) in [
             (&["resource,relation", "doc:1,viewer"][..], "subject: is missing"),
-            (&["resource,relation,user", "doc:1,viewer,user:a"], "column 3: has the unknown name `user`"),
-            (&["resource,relation,subject,note", "a,b,c,d"], "column 4: has the unknown name `note`"),
-            (&["resource,relation,subject,Subject", "a,b,c,d"], "subject: is duplicated in the header"),
+            (
+                &["resource,relation,user", "doc:1,viewer,user:a"],
+                "column 3: has the unknown name `user`",
+            ),
+            (
+                &["resource,relation,subject,note", "a,b,c,d"],
+                "column 4: has the unknown name `note`",
+            ),
+            (
+                &["resource,relation,subject,Subject", "a,b,c,d"],
+                "subject: is duplicated in the header",
+            ),
             (&["Objekt,Recht,Person", "doc:1,viewer,user:a"], "nor a known header"),
             (&["Objekt,Recht,Person", "plan,viewer,ann"], "could be a header or a relationship"),
             (&["doc:1;x,viewer,user:a;y", "doc:1,viewer,user:a"], "ambiguous delimiter"),
@@ -276,7 +285,10 @@ mod tests {
             (&[heading, "doc:1;viewer;user:a"], "line: has 1 columns"),
             (&[heading, "doc:1,viewer,user:a,more"], "line: has 4 columns"),
             (&[heading, "doc:1, viewer,user:a"], "relation: has leading or trailing whitespace"),
-            (&[heading, "doc:1,viewer,user:a\u{a0}"], "subject: has leading or trailing whitespace"),
+            (
+                &[heading, "doc:1,viewer,user:a\u{a0}"],
+                "subject: has leading or trailing whitespace",
+            ),
             (&[heading, "\u{feff}doc:1,viewer,user:a"], "resource: has an invisible character"),
             (&[heading, "doc:1,viewer,user:a\rdoc:2"], "subject: has an invisible character"),
             (&[heading, "Resource,Relation,Subject"], "line: repeats the header"),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::rows::show_plan;
 use crate::args::{GlobalOptions, NoOptions, YesOption};
 use crate::failure::Failure;
-use crate::survey::NodeAnswer;
+use crate::survey::NodeStatusResult;
 use crate::{names, output, session, survey};
 
 const MEMBER_COLUMNS: &[&str] = &["node", "address", "role", "leader"];
@@ -79,14 +79,14 @@ async fn info(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
 
 /// False if some node does not support a higher feature level, in which case raising it is a no-op. A node that timed
 /// out here may still respond when the level is raised.
-fn can_rise(answers: &[NodeAnswer]) -> bool {
+fn can_raise_feature_level(answers: &[NodeStatusResult]) -> bool {
     let can = |node: &v1::NodeSummary| node.known_feature_level > node.feature_level;
     answers.iter().all(|answer| answer.node().is_none_or(can))
 }
 
 /// Raises the cluster's feature level to the highest that all nodes support, and prints it.
 async fn raise_feature_level(options: &YesOption, global: &GlobalOptions) -> Result<(), Failure> {
-    if !options.yes && can_rise(&survey::ask_all(global).await?.1) {
+    if !options.yes && can_raise_feature_level(&survey::query_all_nodes(global).await?.1) {
         let what = "this makes a downgrade to the previous release impossible";
         output::confirm_final(what, "Finalize the upgrade?")?;
     }

@@ -51,7 +51,7 @@ pub(super) fn exit_with(severity: Severity) -> Result<(), Failure> {
 }
 
 async fn ask(global: &GlobalOptions) -> Result<ClusterHealth, Failure> {
-    Ok(ClusterHealth::of(&survey::ask_all(global).await?.1))
+    Ok(ClusterHealth::of(&survey::query_all_nodes(global).await?.1))
 }
 
 /// Polls until the cluster is healthy or the timeout expires. Fails if no node responds to the last poll.

@@ -20,7 +20,7 @@ use crate::args::{GlobalOptions, OverwriteOption};
 use crate::failure::Failure;
 use crate::files::Output;
 use crate::health::{ClusterHealth, counted};
-use crate::survey::NodeAnswer;
+use crate::survey::NodeStatusResult;
 use crate::{names, output, survey};
 
 #[derive(Args, Debug)]
@@ -40,7 +40,7 @@ pub(crate) async fn run(
     options: &DebugBundleOptions,
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
-    let (client, answers) = survey::ask_all(global).await?;
+    let (client, answers) = survey::query_all_nodes(global).await?;
     let client = client.with_deadline(global.deadline);
     let health = ClusterHealth::of(&answers);
     let progress = ProgressBar::new(answers.len() as u64);
@@ -64,7 +64,7 @@ pub(crate) async fn run(
 }
 
 /// Collects the files of one node. A file that cannot be fetched is replaced by the error.
-async fn files_of(client: &Client, answer: &NodeAnswer) -> Files {
+async fn files_of(client: &Client, answer: &NodeStatusResult) -> Files {
     let name = answer.node().map_or(answer.address.as_str(), |node| &node.name);
     // Addresses contain a colon; node names are already safe in paths.
     let path = |file: &str| format!("nodes/{}/{file}", name.replace([':', '/'], "_"));

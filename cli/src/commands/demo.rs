@@ -28,7 +28,7 @@ use self::proofs::ProofsReport;
 use self::report::{Narrator, count, mebibytes, milliseconds, rate, seconds};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::process::{self, READY_TIME_MAX, Server};
+use crate::process::{self, READY_TIMEOUT, Server};
 use crate::replicas::{self, Replica, ReplicaError};
 use crate::vaults::make_vault;
 
@@ -40,14 +40,14 @@ const CLUSTER_DOMAIN: &str = "demo.ledger";
 const PULSES_BEFORE_KILL: u64 = 50;
 const PULSES_AFTER_KILL: u64 = 200;
 /// Timeout for all replicas to converge after the writers have stopped.
-const LEVEL_TIME_MAX: Duration = Duration::from_secs(30);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of one client request, including retries.
 const CALL_TIME_MAX: Duration = Duration::from_secs(30);
 /// Maximum retry backoff, kept short so that the client resumes promptly after the failover.
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// Explains the trust model of the proofs.
-const WHAT_IS_TRUSTED: &str = "
+const TRUST_MODEL_NOTE: &str = "
 No single node can forge a response. A checkpoint counts only with the signatures of more than half of the
 voters, and each of them computed the state from its own log. docs/client/verification.md says what an
 attacker would need.";
@@ -122,7 +122,7 @@ async fn story(options: &DemoOptions, narrator: &mut Narrator) -> Result<(), Fai
     let rows = summary(&cluster, &loaded, &proved, &survived);
     narrator.table(&rows);
     narrator.line(format_args!("\nAll checks passed, in {}.", seconds(begun.elapsed())));
-    narrator.line(WHAT_IS_TRUSTED);
+    narrator.line(TRUST_MODEL_NOTE);
     if options.keep {
         cluster.leave_running(&root, narrator);
         let _ = temporary.map(TempDir::keep);
@@ -146,7 +146,9 @@ fn prepare_root(options: &DemoOptions) -> Result<(PathBuf, Option<TempDir>), Fai
     let mut entries = std::fs::read_dir(path).map_err(cannot(doing()))?;
     if entries.next().is_some() {
         let path = path.display();
-        return Err(Failure::failed(format!("{path} is not empty; the demo bootstraps a new cluster")));
+        return Err(Failure::failed(format!(
+            "{path} is not empty; the demo bootstraps a new cluster"
+        )));
     }
     Ok((std::path::absolute(path).map_err(cannot(doing()))?, None))
 }
@@ -241,7 +243,7 @@ impl Cluster {
             targets.push((vault, self.replicas[other].tip(vault).await?.height));
         }
         self.servers[victim].resume()?;
-        self.servers[victim].wait_ready(READY_TIME_MAX).await?;
+        self.servers[victim].wait_ready(READY_TIMEOUT).await?;
         self.wait_heights(victim, &targets).await?;
         let caught_up = begun.elapsed();
         narrator.held(format_args!(
@@ -299,10 +301,10 @@ impl Cluster {
                 if height.as_ref().is_ok_and(|height| *height >= target) {
                     break;
                 }
-                if begun.elapsed() >= LEVEL_TIME_MAX {
+                if begun.elapsed() >= CONVERGENCE_TIMEOUT {
                     let waited = begun.elapsed();
                     let difference = format!("vault {vault} is at {height:?}, not {target}");
-                    return Err(ReplicaError::NotLevel { waited, difference }.into());
+                    return Err(ReplicaError::NotConverged { waited, difference }.into());
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -317,7 +319,8 @@ impl Cluster {
         narrator: &mut Narrator,
     ) -> Result<(), Failure> {
         narrator.step("Compare all replicas");
-        let level = replicas::wait_level(&self.replicas, &self.vaults, LEVEL_TIME_MAX).await?;
+        let level =
+            replicas::wait_converged(&self.replicas, &self.vaults, CONVERGENCE_TIMEOUT).await?;
         for (vault, tip) in &level {
             let (hash, root) = (tip.block_hash.to_string(), tip.state_root.to_string());
             narrator.fact(format_args!(

@@ -103,7 +103,9 @@ impl Removal {
                 format!("{end}; not verified: a node reports that this removal was the last")
             }
             Removal::NotKept(height) => {
-                format!("not verified: a node reports a removal in block {height}, which is no longer retained")
+                format!(
+                    "not verified: a node reports a removal in block {height}, which is no longer retained"
+                )
             }
             Removal::Never => "not verified: a node reports that it never existed".to_owned(),
             Removal::Unknown => "use --at-height to query an earlier block".to_owned(),
@@ -141,7 +143,9 @@ async fn find_removal(
         proved => proved?,
     };
     if after.end != HistoryEnd::Absent || before.end == HistoryEnd::Absent {
-        let problem = format!("a node reported that block {height} removed the key, but the proofs contradict it");
+        let problem = format!(
+            "a node reported that block {height} removed the key, but the proofs contradict it"
+        );
         return Err(Failure::refused(problem));
     }
     Ok(Removal::Proved { header: Box::new(after.block.header), before: Box::new(before) })

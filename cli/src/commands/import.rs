@@ -299,7 +299,10 @@ async fn transfer(
     let mut in_flight: VecDeque<(u64, u64)> = VecDeque::new();
     let mut chunks = source.chunks();
     let interrupted = |error| {
-        Failure::failed(format!("{}: {error}; the file may have been partially imported", path.display()))
+        Failure::failed(format!(
+            "{}: {error}; the file may have been partially imported",
+            path.display()
+        ))
     };
     // Invalid lines were reported when the file was checked.
     while let Some(chunk) = chunks.next(&mut |_| Ok(())).map_err(interrupted)? {

@@ -10,7 +10,7 @@ use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::health::{ClusterHealth, NodeHealth, ShardHealth};
 use crate::output::Format;
-use crate::survey::NodeAnswer;
+use crate::survey::NodeStatusResult;
 use crate::{output, stdio, survey};
 
 const COLUMNS: &[&str] = &["shard", "leader", "member", "behind", "last contact", "activity"];
@@ -37,7 +37,7 @@ struct Member {
 
 /// Prints the cluster's health and every lagging member.
 pub(crate) async fn run(options: &LagReportOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let (_, answers) = survey::ask_all(global).await?;
+    let (_, answers) = survey::query_all_nodes(global).await?;
     let health = ClusterHealth::of(&answers);
     let mut members = members(&health, &answers);
     members.retain(|member| member.behind.is_none_or(|entries| entries >= options.min));
@@ -53,7 +53,7 @@ pub(crate) async fn run(options: &LagReportOptions, global: &GlobalOptions) -> R
 }
 
 /// Returns all members except the leaders, ordered by shard.
-fn members(health: &ClusterHealth, answers: &[NodeAnswer]) -> Vec<Member> {
+fn members(health: &ClusterHealth, answers: &[NodeStatusResult]) -> Vec<Member> {
     let groups = |shard: u64| {
         let statuses = answers.iter().filter_map(|one| one.status.as_ref().ok());
         statuses.filter_map(move |status| {

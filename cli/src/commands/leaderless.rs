@@ -14,7 +14,7 @@ use super::rows::{self, NODE_COLUMNS, SHARD_COLUMNS, node_json, shard_json, shar
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::health::{ClusterHealth, NodeHealth, Severity, ShardHealth, counted};
-use crate::survey::NodeAnswer;
+use crate::survey::NodeStatusResult;
 use crate::{output, program_name, stdio};
 
 /// Columns and fields that only the leader knows.
@@ -40,7 +40,7 @@ const SHARD_UNKNOWN: &[&str] = &[
 pub(super) fn nodes(
     global: &GlobalOptions,
     error: &ClientError,
-    answers: &[NodeAnswer],
+    answers: &[NodeStatusResult],
 ) -> Result<(), Failure> {
     let health = ClusterHealth::of(answers);
     let known = known_nodes(&health);
@@ -56,7 +56,7 @@ pub(super) fn nodes(
 pub(super) fn shards(
     global: &GlobalOptions,
     error: &ClientError,
-    answers: &[NodeAnswer],
+    answers: &[NodeStatusResult],
 ) -> Result<(), Failure> {
     let health = ClusterHealth::of(answers);
     let known: Vec<v1::OperatedShard> = health.shards.iter().map(known_shard).collect();

@@ -125,7 +125,8 @@ pub(crate) async fn run(arguments: &ListArguments, global: &GlobalOptions) -> Re
             _ => vaults(namespace.as_deref(), global).await,
         };
     };
-    let missing = || Failure::usage("specify --namespace; `ledger-cli list` shows the existing namespaces");
+    let missing =
+        || Failure::usage("specify --namespace; `ledger-cli list` shows the existing namespaces");
     let vault = choice(namespace.as_ref().ok_or_else(missing)?);
     match what {
         ListCommand::Entities(options) => entities(options, &vault, global).await,
@@ -164,7 +165,9 @@ async fn vaults(namespace: Option<&str>, global: &GlobalOptions) -> Result<(), F
     }
     output::rows(global.format(), VAULT_COLUMNS, rows, &Value::Array(all));
     if namespaces.is_empty() {
-        stdio::complain("no namespaces exist yet; create one with `ledger-cli namespace create NAME`");
+        stdio::complain(
+            "no namespaces exist yet; create one with `ledger-cli namespace create NAME`",
+        );
     }
     Ok(())
 }

@@ -67,7 +67,7 @@ struct Reader<'a> {
 
 /// Prints the logs of all nodes, or of one. Unresponsive nodes are reported on standard error.
 pub(crate) async fn run(options: &LogsOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let (client, answers) = survey::ask_all(global).await?;
+    let (client, answers) = survey::query_all_nodes(global).await?;
     let client = client.with_deadline(global.deadline);
     let health = ClusterHealth::of(&answers);
     let chosen: Vec<&NodeHealth> = match &options.node {
@@ -79,9 +79,7 @@ pub(crate) async fn run(options: &LogsOptions, global: &GlobalOptions) -> Result
     for node in chosen {
         match node.summary {
             Some(_) => readers.push(Reader { node, request: request.clone() }),
-            None => {
-                complain(&format!("node {} did not respond; its log is omitted", node.name))
-            }
+            None => complain(&format!("node {} did not respond; its log is omitted", node.name)),
         }
     }
     if readers.is_empty() {

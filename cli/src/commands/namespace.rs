@@ -37,7 +37,9 @@ pub(crate) struct CreateOptions {
 async fn create(options: &CreateOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let name = &options.name;
     if let NamespaceChoice::Either(_) = names::namespace(name) {
-        return Err(Failure::usage("a namespace name must not be a number: it would be mistaken for an ID"));
+        return Err(Failure::usage(
+            "a namespace name must not be a number: it would be mistaken for an ID",
+        ));
     }
     let id = session::connect(global).await?.create_namespace(name).await?;
     let facts = [("namespace", id.to_string()), ("name", name.clone())];

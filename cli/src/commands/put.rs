@@ -162,11 +162,11 @@ fn value(options: &PutOptions) -> Result<Vec<u8>, Failure> {
 
 fn expires_at(options: &PutOptions) -> Result<u64, Failure> {
     let Some(ttl) = options.ttl else { return Ok(options.expires_at.unwrap_or(0)) };
-    Ok(end_of_life(names::unix_time()?, ttl))
+    Ok(expiry_for_ttl(names::unix_time()?, ttl))
 }
 
 /// Returns the expiry time for `ttl`, rounded up because an entity expires at the start of its expiry second.
-fn end_of_life(now: Duration, ttl: Duration) -> u64 {
+fn expiry_for_ttl(now: Duration, ttl: Duration) -> u64 {
     now.saturating_add(ttl).as_secs().saturating_add(1)
 }
 
@@ -208,7 +208,7 @@ mod tests {
         for now_ms in [10_000, 10_001, 10_500, 10_999] {
             for ttl_ms in [1, 999, 1_000, 1_001, 60_000] {
                 let (now, ttl) = (Duration::from_millis(now_ms), Duration::from_millis(ttl_ms));
-                let lives = Duration::from_secs(end_of_life(now, ttl)) - now;
+                let lives = Duration::from_secs(expiry_for_ttl(now, ttl)) - now;
                 assert!(lives > ttl && lives <= ttl + Duration::from_secs(1), "{now_ms} {ttl_ms}");
             }
         }

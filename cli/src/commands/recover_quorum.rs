@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::health::ClusterHealth;
 use crate::output::Format;
 use crate::progress_display::ProgressDisplay;
-use crate::survey::NodeAnswer;
+use crate::survey::NodeStatusResult;
 use crate::{names, output, stdio, survey};
 
 /// The blocker that a node returns for a confirmed request from another machine.
@@ -44,13 +44,13 @@ pub(crate) async fn run(
     options: &RecoverQuorumOptions,
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
-    let (client, answers) = survey::ask_all(global).await?;
+    let (client, answers) = survey::query_all_nodes(global).await?;
     let health = ClusterHealth::of(&answers);
     let known: Vec<(&str, NodeId)> =
         health.nodes.iter().map(|node| (node.name.as_str(), NodeId(node.number))).collect();
     let lost = options.lost.iter().map(|name| names::node(&known, name).map_err(Failure::usage));
     let lost = lost.collect::<Result<Vec<NodeId>, Failure>>()?;
-    let members = answers.iter().filter_map(NodeAnswer::node);
+    let members = answers.iter().filter_map(NodeStatusResult::node);
     let cluster = members.map(|node| node.cluster_id.clone()).find(|id| !id.is_empty());
     let cluster = cluster.ok_or_else(|| Failure::failed("no node belongs to a cluster"))?;
     let has_directory = health.shards.iter().any(|shard| shard.number == 0 && shard.has_majority);
@@ -74,7 +74,8 @@ pub(crate) async fn run(
         recover_directory(&client, &answers, &lost, &cluster).await?;
     }
     let addresses = answers.iter().map(|answer| answer.address.as_str());
-    let answer = ask_here(addresses, |address| client.recover_quorum(address, &lost, &cluster));
+    let answer =
+        try_local_nodes(addresses, |address| client.recover_quorum(address, &lost, &cluster));
     let answer = answer.await?;
     wait(&client, &lost).await?;
     show(global.format(), &answer.shards, true);
@@ -89,26 +90,28 @@ pub(crate) async fn run(
 /// Recovers `_system` from the most up-to-date surviving replica. The nodes compare their logs themselves.
 async fn recover_directory(
     client: &Client,
-    answers: &[NodeAnswer],
+    answers: &[NodeStatusResult],
     lost: &[NodeId],
     cluster: &str,
 ) -> Result<(), Failure> {
-    let has_replica =
-        |answer: &&NodeAnswer| answer.status.as_ref().is_ok_and(|status| status.system.is_some());
+    let has_replica = |answer: &&NodeStatusResult| {
+        answer.status.as_ref().is_ok_and(|status| status.system.is_some())
+    };
     let addresses = answers.iter().filter(has_replica).map(|answer| answer.address.as_str());
-    ask_here(addresses, |address| client.recover_directory(address, lost, cluster)).await
+    try_local_nodes(addresses, |address| client.recover_directory(address, lost, cluster)).await
 }
 
 /// Tries each node until one accepts the request; only nodes on this machine do. Fails with the last error from a local
 /// node, or if there is no local node.
-async fn ask_here<'a, T, F>(
+async fn try_local_nodes<'a, T, F>(
     addresses: impl Iterator<Item = &'a str>,
     ask: impl Fn(&'a str) -> F,
 ) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, ClientError>>,
 {
-    let mut refused = Failure::failed("no local node responded: run this command on a node's machine");
+    let mut refused =
+        Failure::failed("no local node responded: run this command on a node's machine");
     for address in addresses {
         match ask(address).await {
             Ok(answer) => return Ok(answer),
@@ -139,7 +142,7 @@ async fn wait(client: &Client, lost: &[NodeId]) -> Result<(), Failure> {
 }
 
 /// Derives the surviving replicas of shards without a quorum from node statuses, for when `_system` is unavailable.
-fn left(answers: &[NodeAnswer], health: &ClusterHealth) -> Vec<v1::RecoveredShard> {
+fn left(answers: &[NodeStatusResult], health: &ClusterHealth) -> Vec<v1::RecoveredShard> {
     let without = health.shards.iter().filter(|shard| !shard.has_majority);
     let shards = without.map(|shard| {
         let replicas = answers.iter().filter_map(|answer| {
@@ -171,7 +174,9 @@ fn show(format: Format, shards: &[v1::RecoveredShard], is_done: bool) {
     }
     let said = match is_done {
         true => "these shards were recovered; writes stored only on the lost nodes are gone",
-        false => "these shards would be recovered; writes stored only on the lost nodes would be gone",
+        false => {
+            "these shards would be recovered; writes stored only on the lost nodes would be gone"
+        }
     };
     stdio::line(&[said]);
     output::rows(format, COLUMNS, shards.iter().map(row).collect(), &Value::Null);

@@ -48,7 +48,7 @@ pub(crate) async fn run(
     options: &RecoverVaultOptions,
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
-    let (client, answers) = survey::ask_all(global).await?;
+    let (client, answers) = survey::query_all_nodes(global).await?;
     let health = ClusterHealth::of(&answers);
     let (vault, _) = resolve(&options.vault, &client, &health).await?;
     let chosen: Vec<&NodeHealth> = match &options.node {
@@ -126,7 +126,9 @@ async fn recover(
 
 fn say(outcome: &Outcome) -> String {
     match (outcome.answer.health_status(), outcome.had_diverged) {
-        (v1::VaultHealthProto::Healthy, true) => "repaired; the replica matches the signed history".to_owned(),
+        (v1::VaultHealthProto::Healthy, true) => {
+            "repaired; the replica matches the signed history".to_owned()
+        }
         _ => outcome.answer.message.clone(),
     }
 }

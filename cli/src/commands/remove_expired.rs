@@ -49,7 +49,9 @@ pub(crate) async fn run(
         }
         stdio::complain(&removed.message);
         if removed.expired_count == 0 {
-            return Err(Failure::failed(format!("removed {entities} expired entities, but failed to remove the rest")));
+            return Err(Failure::failed(format!(
+                "removed {entities} expired entities, but failed to remove the rest"
+            )));
         }
     };
     let json = json!({ "entities": entities, "vaults": vaults });

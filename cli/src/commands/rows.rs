@@ -82,7 +82,10 @@ pub(super) fn shard_row(shard: &v1::OperatedShard) -> Vec<String> {
 fn load_text(shard: &v1::OperatedShard) -> String {
     match &shard.dominant_vault {
         Some(vault) => {
-            format!("hot, and a split does not help: vault {} dominates the load", vault_text(vault))
+            format!(
+                "hot, and a split does not help: vault {} dominates the load",
+                vault_text(vault)
+            )
         }
         None if shard.is_hot => "hot".to_owned(),
         None => String::new(),

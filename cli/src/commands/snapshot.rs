@@ -31,7 +31,7 @@ use crate::progress_display::ProgressDisplay;
 use crate::{output, session, verified};
 
 /// Minimum request timeout unless `--deadline` is given, because a node may be slow to apply many blocks at once.
-const CALL_TIME_MIN: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
 commands! {
     SnapshotCommand {
@@ -151,7 +151,7 @@ async fn connect(global: &GlobalOptions, folder: &Path) -> Result<Connection, Fa
 }
 
 fn call_deadline(global: &GlobalOptions) -> Duration {
-    if global.is_deadline_given { global.deadline } else { global.deadline.max(CALL_TIME_MIN) }
+    if global.is_deadline_given { global.deadline } else { global.deadline.max(CALL_TIMEOUT_MIN) }
 }
 
 /// Connects within `--deadline`. The longer timeout of later requests is meant for busy nodes, not unreachable ones.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::health::node_state;
-use crate::survey::NodeAnswer;
+use crate::survey::NodeStatusResult;
 use crate::{names, output, stdio, survey};
 
 const NODE_COLUMNS: &[&str] =
@@ -22,7 +22,7 @@ const MEMBER_COLUMNS: &[&str] =
     &["group", "leader", "member", "node", "matched", "lag", "active", "snapshot"];
 
 /// Points to the recovery procedure.
-const WHAT_TO_DO: &str = "see \"Every replica is damaged\" in docs/operations/vault-repair.md";
+const RECOVERY_HINT: &str = "see \"Every replica is damaged\" in docs/operations/vault-repair.md";
 
 #[derive(Args, Debug)]
 pub(crate) struct StatusOptions {
@@ -32,7 +32,7 @@ pub(crate) struct StatusOptions {
 }
 
 pub(crate) async fn run(options: &StatusOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let (_, answers) = survey::ask_all(global).await?;
+    let (_, answers) = survey::query_all_nodes(global).await?;
     let damaged = damaged_shards(&answers);
     let nodes: Vec<Value> = answers.iter().map(answer_json).collect();
     let json = json!({ "nodes": nodes, "damaged_on_all_nodes": damaged });
@@ -50,14 +50,14 @@ pub(crate) async fn run(options: &StatusOptions, global: &GlobalOptions) -> Resu
     if global.format() == output::Format::Table {
         for shard in damaged {
             let trouble = "every replica is corrupt, so none can be rebuilt from another";
-            stdio::line(&[format!("shard {shard}: {trouble}; {WHAT_TO_DO}")]);
+            stdio::line(&[format!("shard {shard}: {trouble}; {RECOVERY_HINT}")]);
         }
     }
     Ok(())
 }
 
 /// Returns the shards whose replicas are all corrupt. A replica on an unresponsive node may be intact.
-fn damaged_shards(answers: &[NodeAnswer]) -> Vec<u64> {
+fn damaged_shards(answers: &[NodeStatusResult]) -> Vec<u64> {
     if answers.iter().any(|answer| answer.status.is_err()) {
         return Vec::new();
     }
@@ -84,7 +84,7 @@ fn role_name(shard: &v1::GroupStatus) -> String {
     names::of_wire(shard.role().as_str_name(), "REPLICA_ROLE_")
 }
 
-fn node_row(NodeAnswer { address, status: answer }: &NodeAnswer) -> Vec<String> {
+fn node_row(NodeStatusResult { address, status: answer }: &NodeStatusResult) -> Vec<String> {
     let node = match answer {
         Ok(status) => status.node.clone().unwrap_or_default(),
         Err(_) => {
@@ -115,7 +115,9 @@ fn level_text(node: &v1::NodeSummary) -> String {
     }
 }
 
-pub(super) fn answer_json(NodeAnswer { address, status: answer }: &NodeAnswer) -> Value {
+pub(super) fn answer_json(
+    NodeStatusResult { address, status: answer }: &NodeStatusResult,
+) -> Value {
     let status = match answer {
         Ok(status) => status,
         Err(error) => {
@@ -145,7 +147,7 @@ pub(super) fn answer_json(NodeAnswer { address, status: answer }: &NodeAnswer) -
 }
 
 /// Returns the name of a node, or its ID (as in `#4`) if it did not respond, or `-` for no node.
-fn node_name(answers: &[NodeAnswer], id: u64) -> String {
+fn node_name(answers: &[NodeStatusResult], id: u64) -> String {
     if id == 0 {
         return "-".to_owned();
     }
@@ -155,8 +157,8 @@ fn node_name(answers: &[NodeAnswer], id: u64) -> String {
 }
 
 fn shard_rows(
-    answers: &[NodeAnswer],
-    NodeAnswer { address, status: answer }: &NodeAnswer,
+    answers: &[NodeStatusResult],
+    NodeStatusResult { address, status: answer }: &NodeStatusResult,
 ) -> Vec<(u64, Vec<String>)> {
     let Ok(status) = answer else { return Vec::new() };
     let name = status.node.as_ref().map_or(address.as_str(), |node| &node.name);
@@ -176,7 +178,7 @@ fn shard_rows(
             format!("{} s", shard.oldest_entry_age_seconds),
             voters.join(","),
             shard.vaults_count.to_string(),
-            now_text(shard),
+            activity_text(shard),
         ];
         (shard.group, cells)
     };
@@ -184,7 +186,7 @@ fn shard_rows(
 }
 
 /// Describes the current activity of a replica, or returns `-`.
-fn now_text(shard: &v1::GroupStatus) -> String {
+fn activity_text(shard: &v1::GroupStatus) -> String {
     let mut words = Vec::new();
     if shard.is_asleep {
         words.push("hibernated".to_owned());
@@ -209,8 +211,8 @@ fn now_text(shard: &v1::GroupStatus) -> String {
 
 /// Returns the leader's view of each member, for the shards that the responding node leads.
 fn member_rows(
-    answers: &[NodeAnswer],
-    NodeAnswer { address, status: answer }: &NodeAnswer,
+    answers: &[NodeStatusResult],
+    NodeStatusResult { address, status: answer }: &NodeStatusResult,
 ) -> Vec<(u64, Vec<String>)> {
     let Ok(status) = answer else { return Vec::new() };
     let name = status.node.as_ref().map_or(address.as_str(), |node| &node.name);
@@ -302,8 +304,8 @@ mod tests {
 
     use super::*;
 
-    fn answer(status: v1::GetStatusResponse) -> NodeAnswer {
-        NodeAnswer { address: "a:1".to_owned(), status: Ok(status) }
+    fn answer(status: v1::GetStatusResponse) -> NodeStatusResult {
+        NodeStatusResult { address: "a:1".to_owned(), status: Ok(status) }
     }
 
     #[test]
@@ -329,9 +331,9 @@ mod tests {
     #[test]
     fn now_text_describes_changes_in_progress() {
         let mut shard = v1::GroupStatus::default();
-        assert_eq!(now_text(&shard), "-");
+        assert_eq!(activity_text(&shard), "-");
         shard.is_asleep = true;
-        assert_eq!(now_text(&shard), "hibernated");
+        assert_eq!(activity_text(&shard), "hibernated");
         shard.is_asleep = false;
         shard.set_snapshot_phase(v1::SnapshotPhase::Installing);
         shard.configuration = Some(v1::Configuration {
@@ -341,7 +343,7 @@ mod tests {
             ..v1::Configuration::default()
         });
         let expected = "installing a snapshot, voters [1, 2, 3] to [2, 3, 1001], learners [1002]";
-        assert_eq!(now_text(&shard), expected);
+        assert_eq!(activity_text(&shard), expected);
         let json = shard_json(&shard);
         assert_eq!(json["snapshot"], "installing");
         assert_eq!(json["configuration"]["voters_outgoing"], json!([1, 2, 3]));
@@ -360,8 +362,12 @@ mod tests {
         let mut answers = vec![told(&[1, 2]), told(&[2, 3]), told(&[2])];
         assert_eq!(damaged_shards(&answers), [2]);
         let silence = Err(ClientError::Malformed("silence"));
-        answers.push(NodeAnswer { address: "b:1".to_owned(), status: silence });
-        assert_eq!(damaged_shards(&answers), [0; 0], "an unresponsive node may have an intact replica");
+        answers.push(NodeStatusResult { address: "b:1".to_owned(), status: silence });
+        assert_eq!(
+            damaged_shards(&answers),
+            [0; 0],
+            "an unresponsive node may have an intact replica"
+        );
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub(crate) struct StepDownOptions {
 
 /// Transfers leadership and prints how many shards moved. Fails if any transfer failed.
 pub(crate) async fn run(options: &StepDownOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let (client, answers) = survey::ask_all(global).await?;
+    let (client, answers) = survey::query_all_nodes(global).await?;
     let health = ClusterHealth::of(&answers);
     let node = named(&health, &options.node)?;
     if node.summary.is_none() {
@@ -49,7 +49,8 @@ pub(crate) async fn run(options: &StepDownOptions, global: &GlobalOptions) -> Re
     if done.left == 0 {
         return Ok(());
     }
-    let advice = "no other voter could take over the remaining shards; see cluster-status for details";
+    let advice =
+        "no other voter could take over the remaining shards; see cluster-status for details";
     stdio::complain(format_args!("{}: {advice}", program_name()));
     Err(Failure::reported(Severity::Degraded as u8))
 }

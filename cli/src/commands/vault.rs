@@ -109,7 +109,7 @@ async fn snapshot(options: &SnapshotOptions, global: &GlobalOptions) -> Result<(
     let (client, vault) = session::open(global, &options.vault).await?;
     let made = match &options.node {
         Some(name) => {
-            let health = ClusterHealth::of(&survey::ask_all(global).await?.1);
+            let health = ClusterHealth::of(&survey::query_all_nodes(global).await?.1);
             client.create_snapshot_at(&named(&health, name)?.address, vault).await?
         }
         None => client.create_snapshot(vault).await?,

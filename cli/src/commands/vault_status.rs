@@ -34,7 +34,7 @@ enum Replica {
 
 /// Prints a one-line summary of the vault, and its replicas.
 pub(crate) async fn run(choice: &VaultChoice, global: &GlobalOptions) -> Result<(), Failure> {
-    let (client, answers) = survey::ask_all(global).await?;
+    let (client, answers) = survey::query_all_nodes(global).await?;
     let health = ClusterHealth::of(&answers);
     let (vault, running) = resolve(choice, &client, &health).await?;
     let said = ask(&client, &running, vault).await;
@@ -43,7 +43,9 @@ pub(crate) async fn run(choice: &VaultChoice, global: &GlobalOptions) -> Result<
     let shard = health.shards.iter().find(|shard| Some(shard.number) == number);
     let Some(shard) = shard else {
         let error = said.into_iter().find_map(|(_, one)| one.err());
-        return Err(error.map_or_else(|| Failure::failed("vault not found on any node"), Failure::from));
+        return Err(
+            error.map_or_else(|| Failure::failed("vault not found on any node"), Failure::from)
+        );
     };
     let replicas: Vec<(&str, Replica)> = shard
         .voters
@@ -111,7 +113,7 @@ async fn namespace(
         NamespaceChoice::Either(id) => (text, Some(id)),
     };
     // A node that does not know the name queries the metadata leader, which may be down.
-    let client = client.with_deadline(session::NAME_LOOKUP_TIME);
+    let client = client.with_deadline(session::NAME_LOOKUP_TIMEOUT);
     let mut asking = JoinSet::new();
     for node in nodes {
         let (client, address, name) = (client.clone(), node.address.clone(), name.to_owned());
@@ -198,7 +200,10 @@ fn assess(
     match (&unknown[..], shard.problem.as_ref().filter(|_| shard.outage.is_none())) {
         ([], None) => (Severity::Fine, format!("OK, {agree}")),
         ([], Some(problem)) => (Severity::Degraded, format!("DEGRADED: {problem}; {agree}")),
-        _ => (Severity::Degraded, format!("DEGRADED: unavailable on {}; {agree}", joined(&unknown, "and"))),
+        _ => (
+            Severity::Degraded,
+            format!("DEGRADED: unavailable on {}; {agree}", joined(&unknown, "and")),
+        ),
     }
 }
 

@@ -142,8 +142,7 @@ async fn run(options: &WorkloadOptions, global: &GlobalOptions) -> Result<(), Fa
     }
     let progress = tokio::spawn(measure::show_progress(measurement.clone()));
     while let Some(ended) = tasks.join_next().await {
-        ended
-            .map_err(|error| Failure::failed(format!("a workload client failed: {error}")))?;
+        ended.map_err(|error| Failure::failed(format!("a workload client failed: {error}")))?;
     }
     progress.abort();
     let report = measurement.report(options, &vaults, &client.addresses());

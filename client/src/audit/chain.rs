@@ -114,7 +114,7 @@ impl ReplicaReader<'_> {
                 Err(error @ (ClientError::Unreachable { .. } | ClientError::Server(_))) => error,
                 answered => return answered,
             };
-            if !may_pass(&error) || !pauses.wait().await {
+            if !is_transient(&error) || !pauses.wait().await {
                 return Err(error);
             }
         }
@@ -131,7 +131,7 @@ impl ReplicaReader<'_> {
 }
 
 /// True if the error may be transient.
-fn may_pass(error: &ClientError) -> bool {
+fn is_transient(error: &ClientError) -> bool {
     match error {
         ClientError::Server(error) => matches!(
             error.code,

@@ -45,7 +45,9 @@ pub enum AuditFindingKind {
     OtherTransactions { expected: Digest, found: Digest },
     #[error("state root mismatch: the replica's tip has {found}, its header has {expected}")]
     OtherTip { expected: Digest, found: Digest },
-    #[error("log root mismatch: the replica's checkpoint has {found}, the replayed log has {expected}")]
+    #[error(
+        "log root mismatch: the replica's checkpoint has {found}, the replayed log has {expected}"
+    )]
     OtherNote { expected: Digest, found: Digest },
     #[error("entity {key:?} has a value with hash {found}, but its record has {expected}")]
     OtherValue { key: String, expected: Digest, found: Digest },

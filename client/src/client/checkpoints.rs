@@ -13,7 +13,7 @@ use super::Client;
 use crate::error::ClientError;
 use crate::transport::Transport;
 use crate::transport::leaders::Route;
-use crate::verifier::question::{ProofQuestion, ProvedAnswer};
+use crate::verifier::question::{ProofRequest, ProvedResponse};
 use crate::wire::{digest, wire_vault};
 
 /// A verified checkpoint.
@@ -30,9 +30,9 @@ pub struct FetchedCheckpoint {
 }
 
 /// A request for the newest checkpoint.
-struct CheckpointQuestion;
+struct CheckpointRequest;
 
-impl ProofQuestion for CheckpointQuestion {
+impl ProofRequest for CheckpointRequest {
     type Proof = CheckpointProof;
     type Answer = FetchedCheckpoint;
 
@@ -56,7 +56,7 @@ impl ProofQuestion for CheckpointQuestion {
         origin: &Origin,
         trust: &Trust<'_>,
         known: Option<&VerifiedCheckpoint>,
-    ) -> Result<ProvedAnswer<FetchedCheckpoint>, VerifyError> {
+    ) -> Result<ProvedResponse<FetchedCheckpoint>, VerifyError> {
         let CheckpointVerification { checkpoint, counted } = proof.verify(origin, trust, known)?;
         let answer = FetchedCheckpoint {
             checkpoint: checkpoint.clone(),
@@ -64,7 +64,7 @@ impl ProofQuestion for CheckpointQuestion {
             signed_at: counted.oldest_time,
             extended_from: known.map(|known| known.size),
         };
-        Ok(ProvedAnswer { answer, checkpoint })
+        Ok(ProvedResponse { answer, checkpoint })
     }
 }
 
@@ -81,7 +81,7 @@ impl Client {
         &self,
         vault: VaultRef,
     ) -> Result<FetchedCheckpoint, ClientError> {
-        let (checked, _) = self.verifier.prove(&self.transport, vault, &CheckpointQuestion).await?;
+        let (checked, _) = self.verifier.prove(&self.transport, vault, &CheckpointRequest).await?;
         Ok(checked.answer)
     }
 

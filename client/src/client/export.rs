@@ -93,7 +93,9 @@ impl Export {
             let stream = self.stream.as_mut().expect("opened above");
             let failure = match tokio::time::timeout(pauses.time_left(), stream.message()).await {
                 Ok(Ok(Some(chunk))) => return self.accept(chunk).map(Some),
-                Ok(Ok(None)) => Failure::Broken("stream ended before the export completed".to_owned()),
+                Ok(Ok(None)) => {
+                    Failure::Broken("stream ended before the export completed".to_owned())
+                }
                 Ok(Err(status)) => Failure::from(status),
                 Err(_) => Failure::TimedOut,
             };

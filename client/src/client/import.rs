@@ -173,7 +173,9 @@ impl Import {
                     }
                     continue;
                 }
-                Ok(Ok(None)) => Failure::Broken("stream ended before the import completed".to_owned()),
+                Ok(Ok(None)) => {
+                    Failure::Broken("stream ended before the import completed".to_owned())
+                }
                 Ok(Err(status)) => Failure::from(status),
                 Err(_) => Failure::TimedOut,
             };

@@ -41,7 +41,7 @@ impl Client {
     pub async fn create_snapshot(&self, vault: VaultRef) -> Result<VaultSnapshot, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::CreateSnapshotRequest { namespace_id, vault_id };
-        let transport = self.transport.for_long_work();
+        let transport = self.transport.for_long_call();
         snapshot_of(transport.call(method::CREATE_SNAPSHOT, Some(vault), &request).await?)
     }
 
@@ -53,7 +53,7 @@ impl Client {
     ) -> Result<VaultSnapshot, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::CreateSnapshotRequest { namespace_id, vault_id };
-        let transport = self.transport.for_long_work();
+        let transport = self.transport.for_long_call();
         snapshot_of(transport.call_replica(method::CREATE_SNAPSHOT, address, &request).await?)
     }
 
@@ -67,7 +67,7 @@ impl Client {
     ) -> Result<v1::CheckIntegrityResponse, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::CheckIntegrityRequest { namespace_id, vault_id, full_check };
-        let transport = self.transport.for_long_work();
+        let transport = self.transport.for_long_call();
         transport.call_replica(method::CHECK_INTEGRITY, address, &request).await
     }
 
@@ -89,7 +89,7 @@ impl Client {
             }
             RemovalScope::Everything => (v1::ForceGcRequest::default(), None),
         };
-        self.transport.for_long_work().call(method::FORCE_GC, vault, &request).await
+        self.transport.for_long_call().call(method::FORCE_GC, vault, &request).await
     }
 }
 

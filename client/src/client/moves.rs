@@ -40,7 +40,7 @@ impl Client {
         let vaults = vaults.iter().map(|vault| name(*vault)).collect::<Result<_, _>>()?;
         let shard_id = Some(wire_shard(shard));
         let request = v1::MoveVaultsRequest { vaults, shard_id, dry_run, pause_max_ms };
-        let transport = self.transport.for_long_work();
+        let transport = self.transport.for_long_call();
         let answer = transport.call(method::MOVE_VAULTS, None, &request).await?;
         Ok(VaultMove {
             shard: ShardId(answer.shard_id.unwrap_or_default().id.into()),

@@ -21,7 +21,7 @@ pub struct ReadAnswer {
 
 /// The values of several entities at one height.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BatchReadAnswer {
+pub struct BatchReadValues {
     /// One for each requested key, in the same order.
     pub values: Vec<Option<Vec<u8>>>,
     /// The height of the read.
@@ -72,7 +72,7 @@ impl Client {
         vault: VaultRef,
         keys: Vec<String>,
         consistency: Consistency,
-    ) -> Result<BatchReadAnswer, ClientError> {
+    ) -> Result<BatchReadValues, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let route = Route::of_read(vault, consistency);
         let consistency = wire_consistency(consistency);
@@ -86,7 +86,7 @@ impl Client {
         let value =
             |result: v1::BatchReadResult| result.found.then(|| result.value.unwrap_or_default());
         let values = answer.results.into_iter().map(value).collect();
-        Ok(BatchReadAnswer { values, height: answer.block_height })
+        Ok(BatchReadValues { values, height: answer.block_height })
     }
 
     /// Returns whether exactly this relationship exists, and the height of the read. Not verified; see

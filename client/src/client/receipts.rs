@@ -15,7 +15,7 @@ use super::Client;
 use crate::error::ClientError;
 use crate::transport::Transport;
 use crate::verifier::VaultTrust;
-use crate::verifier::question::{ProofQuestion, ProvedAnswer};
+use crate::verifier::question::{ProofRequest, ProvedResponse};
 use crate::wire::wire_vault;
 
 /// A transaction that is proved to be in a block.
@@ -46,12 +46,12 @@ impl ReceiptProof {
 
 /// A request for the receipt of a transaction.
 #[derive(Clone, Copy, Debug)]
-struct ReceiptQuestion {
+struct ReceiptFetch {
     height: u64,
     transaction: TransactionChoice,
 }
 
-impl ProofQuestion for ReceiptQuestion {
+impl ProofRequest for ReceiptFetch {
     type Proof = Vec<u8>;
     type Answer = (Receipt, VerifiedReceipt);
 
@@ -81,13 +81,13 @@ impl ProofQuestion for ReceiptQuestion {
         origin: &Origin,
         trust: &Trust<'_>,
         known: Option<&VerifiedCheckpoint>,
-    ) -> Result<ProvedAnswer<(Receipt, VerifiedReceipt)>, VerifyError> {
-        let ReceiptQuestion { height, transaction } = *self;
+    ) -> Result<ProvedResponse<(Receipt, VerifiedReceipt)>, VerifyError> {
+        let ReceiptFetch { height, transaction } = *self;
         let receipt = Receipt::decode(proof)?;
         let request = ReceiptRequest { origin, height, transaction };
         let verified = receipt.verify(&request, trust, known)?;
         let checkpoint = verified.block.checkpoint.clone();
-        Ok(ProvedAnswer { answer: (receipt, verified), checkpoint })
+        Ok(ProvedResponse { answer: (receipt, verified), checkpoint })
     }
 }
 
@@ -100,7 +100,7 @@ impl Client {
         height: u64,
         transaction: TransactionChoice,
     ) -> Result<ReceiptProof, ClientError> {
-        let question = ReceiptQuestion { height, transaction };
+        let question = ReceiptFetch { height, transaction };
         let (checked, voters) = self.verifier.prove(&self.transport, vault, &question).await?;
         let (receipt, proved) = checked.answer;
         let step = ReceiptStep { vault, height, transaction, receipt };

@@ -69,7 +69,7 @@ impl Client {
     ) -> Result<v1::RestoreBlocksResponse, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::RestoreBlocksRequest { namespace_id, vault_id, blocks, end };
-        let transport = self.transport.for_long_work();
+        let transport = self.transport.for_long_call();
         transport.call(method::RESTORE_BLOCKS, Some(vault), &request).await
     }
 

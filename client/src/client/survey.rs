@@ -23,14 +23,14 @@ const PAGES_TIME_FACTOR: u32 = 4;
 
 /// One node's status response.
 #[derive(Debug)]
-pub struct NodeAnswer {
+pub struct NodeStatusResult {
     /// The address that was queried.
     pub address: String,
     /// The node's status, or the request error.
     pub status: Result<v1::GetStatusResponse, ClientError>,
 }
 
-impl NodeAnswer {
+impl NodeStatusResult {
     /// The node's own summary, if it responded.
     pub fn node(&self) -> Option<&v1::NodeSummary> {
         self.status.as_ref().ok()?.node.as_ref()
@@ -44,7 +44,7 @@ type Places = BTreeMap<String, BTreeSet<u64>>;
 impl Client {
     /// Queries the configured nodes and every node that a majority of the responding nodes advertises. Takes about
     /// `time_max` if one of them is unresponsive. A single configured node is trusted unconditionally.
-    pub async fn ask_nodes(&self, time_max: Duration) -> Vec<NodeAnswer> {
+    pub async fn ask_nodes(&self, time_max: Duration) -> Vec<NodeStatusResult> {
         let end = Instant::now() + time_max;
         let given = self.transport.nodes().given();
         let mut answers = self.ask_from(&given, end).await;
@@ -61,9 +61,9 @@ impl Client {
     }
 
     /// Queries `roots` and the nodes that a majority of them advertises. Addresses discovered after `end` are skipped.
-    async fn ask_from(&self, roots: &[String], end: Instant) -> Vec<NodeAnswer> {
+    async fn ask_from(&self, roots: &[String], end: Instant) -> Vec<NodeStatusResult> {
         let (mut asked, mut asking) = (BTreeSet::new(), JoinSet::new());
-        let mut answers: Vec<NodeAnswer> = Vec::new();
+        let mut answers: Vec<NodeStatusResult> = Vec::new();
         let mut next = roots.to_vec();
         loop {
             for address in next {
@@ -85,18 +85,18 @@ impl Client {
     }
 }
 
-async fn ask(client: Client, address: String, end: Instant) -> NodeAnswer {
+async fn ask(client: Client, address: String, end: Instant) -> NodeStatusResult {
     let left = end.saturating_duration_since(Instant::now()).max(TIME_MIN);
     let waited = left * PAGES_TIME_FACTOR;
     let client = client.with_deadline(left);
     let status = timeout(waited, client.status_of(&address)).await;
     let late = ClientError::DeadlineExceeded { waited, outcome_unknown: false, last: None };
-    NodeAnswer { status: status.unwrap_or(Err(late)), address }
+    NodeStatusResult { status: status.unwrap_or(Err(late)), address }
 }
 
 /// Computes the accepted addresses as a fixed point: start with `roots`, then repeatedly add the addresses that a
 /// majority of the accepted nodes advertises. Nodes that have not joined a cluster do not vote.
-fn places(roots: &[String], answers: &[NodeAnswer]) -> Places {
+fn places(roots: &[String], answers: &[NodeStatusResult]) -> Places {
     let mut places: Places = roots.iter().map(|root| (root.clone(), BTreeSet::new())).collect();
     loop {
         let (mut voices, mut named) = (0, BTreeMap::<(&str, u64), usize>::new());
@@ -120,10 +120,11 @@ fn places(roots: &[String], answers: &[NodeAnswer]) -> Places {
 }
 
 /// Keeps one response per node, and only from accepted addresses.
-fn counted(roots: &[String], mut answers: Vec<NodeAnswer>) -> Vec<NodeAnswer> {
+fn counted(roots: &[String], mut answers: Vec<NodeStatusResult>) -> Vec<NodeStatusResult> {
     let places = places(roots, &answers);
     answers.retain(|one| places.contains_key(&one.address));
-    let nodes_at = |one: &NodeAnswer| places.get(&one.address).filter(|nodes| !nodes.is_empty());
+    let nodes_at =
+        |one: &NodeStatusResult| places.get(&one.address).filter(|nodes| !nodes.is_empty());
     for one in &mut answers {
         let number = one.node().map_or(0, |node| node.node_id);
         // Node ID 0 means that the node has not joined a cluster yet.
@@ -133,13 +134,13 @@ fn counted(roots: &[String], mut answers: Vec<NodeAnswer>) -> Vec<NodeAnswer> {
     }
     // Prefer the response from a node's own address.
     answers.sort_by_key(|one| nodes_at(one).is_none());
-    without_repetition(answers)
+    dedup_by_store(answers)
 }
 
 /// Deduplicates responses. A node may be reachable at a configured address, through a service, and at its own address.
-fn without_repetition(answers: Vec<NodeAnswer>) -> Vec<NodeAnswer> {
+fn dedup_by_store(answers: Vec<NodeStatusResult>) -> Vec<NodeStatusResult> {
     let mut seen = BTreeSet::new();
-    let is_new = |one: &NodeAnswer| match one.node() {
+    let is_new = |one: &NodeStatusResult| match one.node() {
         Some(node) if !node.store_id.is_empty() => seen.insert(node.store_id.clone()),
         _ => true,
     };
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
 
     /// A response from `address` with the node's claimed ID and the nodes that it advertises.
-    fn answer(address: &str, number: u64, others: &[(&str, u64)]) -> NodeAnswer {
+    fn answer(address: &str, number: u64, others: &[(&str, u64)]) -> NodeStatusResult {
         let known = others.iter().map(|&(address, node_id)| v1::KnownNode {
             node_id,
             address: address.to_owned(),
@@ -164,11 +165,11 @@ mod tests {
         };
         let nodes = known.collect();
         let status = v1::GetStatusResponse { node: Some(node), nodes, ..Default::default() };
-        NodeAnswer { address: address.to_owned(), status: Ok(status) }
+        NodeStatusResult { address: address.to_owned(), status: Ok(status) }
     }
 
     /// The accepted responses as pairs of address and node ID (0 for none).
-    fn heard(roots: &[&str], answers: Vec<NodeAnswer>) -> Vec<(String, u64)> {
+    fn heard(roots: &[&str], answers: Vec<NodeStatusResult>) -> Vec<(String, u64)> {
         let roots: Vec<String> = roots.iter().map(|&root| root.to_owned()).collect();
         let counted = counted(&roots, answers).into_iter();
         let mut heard: Vec<(String, u64)> = counted

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use ledger_proof::saved_proof::{SavedProof, Step, Subject};
 use ledger_proof::system_entity::CLUSTER_KEY;
-use ledger_proof::{BlockHeader, Query, VerifiedAnswer, VerifiedValue};
+use ledger_proof::{BlockHeader, Query, VerifiedReadResult, VerifiedValue};
 use ledger_types::{StateKey, VaultRef};
 
 use super::Client;
 use crate::error::ClientError;
 use crate::reason::Reason;
 use crate::verifier::VaultTrust;
-use crate::verifier::question::{ReadQuestion, VerifiedOptions};
+use crate::verifier::question::{KeyReadRequest, VerifiedOptions};
 
 /// The result of a verified read.
 #[derive(Clone, Debug)]
 pub struct VerifiedGet {
     /// The verified content: the block, the checkpoint over it, and one result for each key.
-    pub proved: VerifiedAnswer,
+    pub proved: VerifiedReadResult,
     /// Size of the proof in bytes.
     pub proof_bytes: usize,
     /// Duration of the verification, without fetching.
@@ -67,7 +67,7 @@ impl Client {
         options: VerifiedOptions,
     ) -> Result<VerifiedGet, ClientError> {
         options.check()?;
-        let question = ReadQuestion { keys, options };
+        let question = KeyReadRequest { keys, options };
         let (checked, voters) = self.verifier.prove(&self.transport, vault, &question).await?;
         let (read, proved) = checked.answer;
         Ok(VerifiedGet {

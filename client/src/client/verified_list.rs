@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use ledger_proof::saved_proof::{ListStep, SavedProof, Subject};
 use ledger_proof::{
-    ListPage, ListProgress, ListQuestion, Origin, Query, Trust, VerifiedBlock, VerifiedCheckpoint,
-    VerifiedItem, VerifiedList, VerifyError,
+    ListPage, ListProgress, ListReadRequest, Origin, Query, Trust, VerifiedBlock,
+    VerifiedCheckpoint, VerifiedItem, VerifiedList, VerifyError,
 };
 use ledger_proto::convert::lists::ListSelector;
 use ledger_proto::{method, v1};
@@ -17,7 +17,7 @@ use super::Client;
 use crate::error::{ClientError, VerificationError};
 use crate::transport::Transport;
 use crate::verifier::VaultTrust;
-use crate::verifier::question::{ProofQuestion, ProvedAnswer, VerifiedOptions, wire_height};
+use crate::verifier::question::{ProofRequest, ProvedResponse, VerifiedOptions, wire_height};
 use crate::wire::{wire_consistency, wire_vault};
 
 /// Page size when a whole list is fetched.
@@ -65,7 +65,7 @@ struct FirstPage<'a> {
     options: VerifiedOptions,
 }
 
-impl ProofQuestion for FirstPage<'_> {
+impl ProofRequest for FirstPage<'_> {
     type Proof = v1::VerifiedListResponse;
     type Answer = (VerifiedList, ListProgress, Vec<VerifiedItem>);
 
@@ -87,13 +87,13 @@ impl ProofQuestion for FirstPage<'_> {
         origin: &Origin,
         trust: &Trust<'_>,
         known: Option<&VerifiedCheckpoint>,
-    ) -> Result<ProvedAnswer<Self::Answer>, VerifyError> {
+    ) -> Result<ProvedResponse<Self::Answer>, VerifyError> {
         let list = VerifiedList::decode(&proof.package)?;
         let at = self.options.read_at(known);
-        let question = ListQuestion { origin, at, prefix: &self.prefix };
+        let question = ListReadRequest { origin, at, prefix: &self.prefix };
         let (progress, items) = list.verify(&question, trust, known)?;
         let checkpoint = progress.block().checkpoint.clone();
-        Ok(ProvedAnswer { answer: (list, progress, items), checkpoint })
+        Ok(ProvedResponse { answer: (list, progress, items), checkpoint })
     }
 }
 

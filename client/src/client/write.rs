@@ -26,7 +26,7 @@ impl Client {
         let body = write_request(self.client_id(), vault, operations)?;
         let in_flight = self.writes.begin();
         if may_stream
-            && in_flight.is_one_of_many()
+            && in_flight.should_stream()
             && let Some(outcome) = self.writes.by_stream(&self.transport, vault, &body).await
         {
             return outcome;

@@ -2,10 +2,10 @@
 
 use ledger_proto::v1;
 
-use super::{ClientError, NodeAnswer};
+use super::{ClientError, NodeStatusResult};
 
 /// Status responses of a cluster whose nodes 1, 2, … are named 0, 1, …. `shards` lists the voters of each shard.
-pub(super) fn answers(nodes: u64, down: &[u64], shards: &[&[u64]]) -> Vec<NodeAnswer> {
+pub(super) fn answers(nodes: u64, down: &[u64], shards: &[&[u64]]) -> Vec<NodeStatusResult> {
     let placed = shards.iter().enumerate().map(|(number, voters)| v1::ShardPlacement {
         shard: number as u64,
         epoch: 1,
@@ -47,7 +47,7 @@ pub(super) fn answers(nodes: u64, down: &[u64], shards: &[&[u64]]) -> Vec<NodeAn
             ..v1::GetStatusResponse::default()
         }
     };
-    let answer = |node_id| NodeAnswer {
+    let answer = |node_id| NodeStatusResult {
         address: format!("n{node_id}:1"),
         status: match down.contains(&node_id) {
             true => Err(ClientError::Malformed("silence")),

@@ -149,7 +149,8 @@ impl<'a> ShardView<'a> {
             format!("disk space is low on {}", self.nodes_with(|one| one.is_disk_low()))
         } else if is_stopped {
             let nodes = self.nodes_with(|one| one.status.is_stopped);
-            self.all_damaged().unwrap_or_else(|| format!("replica is corrupt and stopped on {nodes}"))
+            self.all_damaged()
+                .unwrap_or_else(|| format!("replica is corrupt and stopped on {nodes}"))
         } else if leader.is_none() && !self.has_quorum(|one| !one.status.is_leaderless) {
             let nodes = self.nodes_with(|one| one.status.is_leaderless);
             format!("no leader is elected on {nodes}; check the network between the nodes")

@@ -59,7 +59,7 @@ impl InFlightWrites {
 
 impl InFlightWrite<'_> {
     /// True if so many writes are in progress that they should share streams.
-    pub(crate) fn is_one_of_many(&self) -> bool {
+    pub(crate) fn should_stream(&self) -> bool {
         self.count >= self.all.streams_from
     }
 }

@@ -132,7 +132,7 @@ impl Link {
     }
 
     /// Writes whose attempt has timed out by now: those that were sent, then those that were not.
-    fn take_late(&self, now: Instant) -> (Vec<Entry>, Vec<Entry>) {
+    fn take_timed_out(&self, now: Instant) -> (Vec<Entry>, Vec<Entry>) {
         let mut state = self.state.lock();
         let sent = state.in_flight.extract_if(|_, entry| entry.until <= now);
         let sent = sent.map(|(_, entry)| entry).collect();
@@ -262,7 +262,7 @@ async fn one_stream(
         tokio::select! {
             opened = &mut opening => break opened.map_err(StreamError::of_opening)?.into_inner(),
             _ = ticker.tick() => {
-                give_up_late(link, shared, node);
+                fail_timed_out(link, shared, node);
                 // All writes have timed out, so the stream is no longer needed.
                 if link.is_idle() {
                     return Ok(());
@@ -275,11 +275,11 @@ async fn one_stream(
     loop {
         tokio::select! {
             message = answers.message() => match message.map_err(StreamError::Failed)? {
-                Some(message) => take_answer(message, link, shared, node),
+                Some(message) => handle_response(message, link, shared, node),
                 None => return Ok(()),
             },
             _ = ticker.tick() => {
-                give_up_late(link, shared, node);
+                fail_timed_out(link, shared, node);
                 if !link.is_idle() {
                     last_used = Instant::now();
                 } else if link.is_closed() || last_used.elapsed() >= IDLE_MAX {
@@ -291,7 +291,7 @@ async fn one_stream(
 }
 
 /// Processes one response.
-fn take_answer(
+fn handle_response(
     message: v1::WriteStreamResponse,
     link: &Link,
     shared: &Arc<PipelineState>,
@@ -310,13 +310,15 @@ fn take_answer(
         Some(Answer::Refusal(refusal)) => {
             shared.failed(entry, node, Failure::refused(ServerError::from_refusal(refusal)));
         }
-        None => shared.failed(entry, node, Failure::Broken("received an empty response".to_owned())),
+        None => {
+            shared.failed(entry, node, Failure::Broken("received an empty response".to_owned()))
+        }
     }
 }
 
 /// Fails the attempts that have timed out.
-fn give_up_late(link: &Link, shared: &Arc<PipelineState>, node: &Arc<Node>) {
-    let (sent, waiting) = link.take_late(Instant::now());
+fn fail_timed_out(link: &Link, shared: &Arc<PipelineState>, node: &Arc<Node>) {
+    let (sent, waiting) = link.take_timed_out(Instant::now());
     for entry in sent {
         shared.failed(entry, node, Failure::TimedOut);
     }

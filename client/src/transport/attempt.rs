@@ -106,7 +106,7 @@ impl Failure {
     }
 
     /// True if the fault lies with the node rather than with the request.
-    pub(crate) fn is_node_trouble(&self) -> bool {
+    pub(crate) fn is_node_failure(&self) -> bool {
         match self {
             Failure::NotConnected(_) | Failure::Broken(_) | Failure::TimedOut => true,
             Failure::Refused(error) => {
@@ -116,7 +116,7 @@ impl Failure {
     }
 
     /// True if a node gave a reason other than a timeout.
-    pub(crate) fn says_why(&self) -> bool {
+    pub(crate) fn has_server_reason(&self) -> bool {
         matches!(self, Failure::Refused(error) if error.reason != Reason::DeadlineExceeded)
     }
 

@@ -98,7 +98,9 @@ pub(crate) fn tls_config(directory: &Path) -> Result<ClientConfig, ClientError> 
         .with_root_certificates(roots);
     let (certificate, key) = (directory.join("tls.crt"), directory.join("tls.key"));
     let mut config = match certificate.exists() {
-        false if key.exists() => return Err(unusable(&key, &"tls.crt is missing from the same directory")),
+        false if key.exists() => {
+            return Err(unusable(&key, &"tls.crt is missing from the same directory"));
+        }
         false => builder.with_no_client_auth(),
         true => {
             let secret = read(&key, PrivateKeyDer::from_pem_slice)?;

@@ -53,7 +53,8 @@ impl Identity {
         };
         if name.len() + GUARD_LEN > CLIENT_ID_BYTES_MAX {
             let most = CLIENT_ID_BYTES_MAX - GUARD_LEN;
-            let what = format!("client_id must be at most {most} bytes long when a client secret is used");
+            let what =
+                format!("client_id must be at most {most} bytes long when a client secret is used");
             return Err(ClientError::Config(what));
         }
         let id = guarded_client(name, secret.as_bytes());
@@ -102,7 +103,7 @@ fn kept(directory: &Path) -> Result<String, ClientError> {
     let text = secret_text(&path, drawn)?;
     match is_secret(&text) {
         true => Ok(text),
-        false => Err(ClientError::StateDamaged { path, what: "invalid client secret".to_owned() }),
+        false => Err(ClientError::StateCorrupt { path, what: "invalid client secret".to_owned() }),
     }
 }
 
@@ -150,7 +151,7 @@ mod tests {
         let path = config.state_dir.as_ref().unwrap().join(SECRET_FILE);
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         std::fs::write(&path, "short").unwrap();
-        assert!(matches!(Identity::new(&config), Err(ClientError::StateDamaged { .. })));
+        assert!(matches!(Identity::new(&config), Err(ClientError::StateCorrupt { .. })));
     }
 
     #[test]

@@ -42,9 +42,9 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// A ping unanswered for this long closes the connection.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Initial backoff for an unreachable node; doubles with each failure.
-const REST_MIN: Duration = Duration::from_millis(200);
+const NODE_BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// Maximum backoff for an unreachable node.
-const REST_MAX: Duration = Duration::from_secs(10);
+const NODE_BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// One node and the connections to it.
 #[derive(Debug)]
@@ -53,9 +53,9 @@ pub(crate) struct Node {
     channels: Vec<Channel>,
     identity: Arc<Identity>,
     rotation: AtomicUsize,
-    has_answered: AtomicBool,
+    has_responded: AtomicBool,
     failures: AtomicU32,
-    resting_until_ms: AtomicU64,
+    backoff_until_ms: AtomicU64,
 }
 
 impl Node {
@@ -64,18 +64,18 @@ impl Node {
         &self.address
     }
 
-    /// Sends an encoded request and waits for the response. With `stays_there`, the node must serve it from its local
+    /// Sends an encoded request and waits for the response. With `no_forward`, the node must serve it from its local
     /// replica and not forward it.
     pub(crate) async fn call<Q: BoundedMessage, R: BoundedMessage>(
         &self,
         method: Method<Q, R>,
         body: Bytes,
         limit: Duration,
-        stays_there: bool,
+        no_forward: bool,
     ) -> Result<Response<R>, Failure> {
         let mut request = self.request(body);
         request.set_timeout(limit);
-        if stays_there {
+        if no_forward {
             request.metadata_mut().insert(FORWARDED, AsciiMetadataValue::from_static("1"));
         }
         let path = PathAndQuery::from_static(method.path());
@@ -128,8 +128,8 @@ impl Node {
     }
 
     /// True once the node has responded to a call. Until then, the peer could be anything that accepts connections.
-    pub(crate) fn has_answered(&self) -> bool {
-        self.has_answered.load(Ordering::Relaxed)
+    pub(crate) fn has_responded(&self) -> bool {
+        self.has_responded.load(Ordering::Relaxed)
     }
 }
 
@@ -167,7 +167,7 @@ impl KnownNodes {
         if self.in_order.len() < NODES_MAX {
             return true;
         }
-        let unreached = self.in_order.iter().skip(given).position(|node| !node.has_answered());
+        let unreached = self.in_order.iter().skip(given).position(|node| !node.has_responded());
         let Some(place) = unreached else { return false };
         let node = self.in_order.remove(given + place);
         self.by_address.remove(&node.address);
@@ -233,9 +233,9 @@ impl Nodes {
             identity: self.template.identity.clone(),
             channels: (0..self.template.connections).map(|_| connect()).collect(),
             rotation: AtomicUsize::new(0),
-            has_answered: AtomicBool::new(false),
+            has_responded: AtomicBool::new(false),
             failures: AtomicU32::new(0),
-            resting_until_ms: AtomicU64::new(0),
+            backoff_until_ms: AtomicU64::new(0),
         });
         known.in_order.push(node.clone());
         known.by_address.insert(node.address.clone(), node.clone());
@@ -251,7 +251,7 @@ impl Nodes {
         let rotated = (0..count).map(|step| &known.in_order[first.wrapping_add(step) % count]);
         let others = rotated.filter(|node| Some(node.address()) != avoid);
         let best =
-            others.min_by_key(|node| (self.is_resting(node), writes && !node.has_answered()));
+            others.min_by_key(|node| (self.is_backing_off(node), writes && !node.has_responded()));
         best.unwrap_or(&known.in_order[first % count]).clone()
     }
 
@@ -268,27 +268,28 @@ impl Nodes {
     }
 
     /// True while the node is in backoff.
-    pub(crate) fn is_resting(&self, node: &Node) -> bool {
-        let until_ms = node.resting_until_ms.load(Ordering::Relaxed);
+    pub(crate) fn is_backing_off(&self, node: &Node) -> bool {
+        let until_ms = node.backoff_until_ms.load(Ordering::Relaxed);
         until_ms != 0 && until_ms > self.elapsed_ms()
     }
 
     /// Records that the node was unreachable, and starts its backoff.
     pub(crate) fn failed(&self, node: &Node) {
         let failures = node.failures.fetch_add(1, Ordering::Relaxed).min(16);
-        let rest = REST_MIN.saturating_mul(1 << failures).min(REST_MAX);
-        let rest_ms = u64::try_from(rest.as_millis()).expect("the backoff is at most a few seconds");
-        node.resting_until_ms.store(self.elapsed_ms() + rest_ms, Ordering::Relaxed);
+        let rest = NODE_BACKOFF_MIN.saturating_mul(1 << failures).min(NODE_BACKOFF_MAX);
+        let rest_ms =
+            u64::try_from(rest.as_millis()).expect("the backoff is at most a few seconds");
+        node.backoff_until_ms.store(self.elapsed_ms() + rest_ms, Ordering::Relaxed);
     }
 
     /// Records that the node responded, and resets its backoff.
     pub(crate) fn answered(&self, node: &Node) {
-        if !node.has_answered() {
-            node.has_answered.store(true, Ordering::Relaxed);
+        if !node.has_responded() {
+            node.has_responded.store(true, Ordering::Relaxed);
         }
         if node.failures.load(Ordering::Relaxed) != 0 {
             node.failures.store(0, Ordering::Relaxed);
-            node.resting_until_ms.store(0, Ordering::Relaxed);
+            node.backoff_until_ms.store(0, Ordering::Relaxed);
         }
     }
 

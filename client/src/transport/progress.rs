@@ -41,10 +41,10 @@ impl CallKind {
 
 /// A response, and whether earlier attempts may still take effect.
 #[derive(Debug)]
-pub(crate) struct CallAnswer<R> {
+pub(crate) struct CallResponse<R> {
     pub(crate) answer: R,
     /// An earlier attempt of the call may have been executed, or may still be.
-    pub(crate) earlier_may_happen: bool,
+    pub(crate) earlier_may_commit: bool,
 }
 
 /// How a failure affects state shared between calls. Calls that fail together are charged once.

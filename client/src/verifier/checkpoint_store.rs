@@ -56,12 +56,12 @@ pub(crate) struct LogMemory {
     replacing: Mutex<()>,
     state: Mutex<CheckpointHistory>,
     /// Signature verification cache for this log.
-    pub(crate) notes: NoteMemory,
+    pub(crate) notes: VerifiedNoteCache,
 }
 
 /// Caches the valid cosignatures of a log's most recent signed checkpoints.
 #[derive(Debug, Default)]
-pub(crate) struct NoteMemory {
+pub(crate) struct VerifiedNoteCache {
     checked: Mutex<VecDeque<CheckedNote>>,
 }
 
@@ -79,7 +79,7 @@ impl CheckedNote {
     }
 }
 
-impl CosignatureCache for NoteMemory {
+impl CosignatureCache for VerifiedNoteCache {
     fn recall(&self, note: &SignedNote, known: &[KnownSigner]) -> Option<Vec<Cosignature>> {
         let checked = self.checked.lock();
         checked.iter().find(|one| one.is_of(note, known)).map(|one| one.valid.clone())
@@ -131,7 +131,7 @@ impl CheckpointStore {
         let gate = tokio::sync::RwLock::new(());
         let state = Mutex::new(CheckpointHistory::default());
         let replacing = Mutex::new(());
-        let notes = NoteMemory::default();
+        let notes = VerifiedNoteCache::default();
         let log = Arc::new(LogMemory { name: name.clone(), gate, file, replacing, state, notes });
         logs.insert(name, log.clone());
         log
@@ -236,7 +236,7 @@ impl LogMemory {
                 name if name == self.name => Ok(known),
                 name => Err(format!("checkpoint belongs to a different log, {name}")),
             });
-        known.map(Some).map_err(|what| ClientError::StateDamaged { path: path.clone(), what })
+        known.map(Some).map_err(|what| ClientError::StateCorrupt { path: path.clone(), what })
     }
 }
 
@@ -276,9 +276,9 @@ mod tests {
         let file = open().file.clone().unwrap();
         fs::copy(&file, other.file.as_ref().unwrap()).unwrap();
         let moved = CheckpointStore::open(Some(directory.path())).unwrap().log("b", VAULT);
-        assert!(matches!(moved.known(), Err(ClientError::StateDamaged { .. })));
+        assert!(matches!(moved.known(), Err(ClientError::StateCorrupt { .. })));
         fs::write(file, b"").unwrap();
-        assert!(matches!(open().known(), Err(ClientError::StateDamaged { .. })));
+        assert!(matches!(open().known(), Err(ClientError::StateCorrupt { .. })));
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
         };
         let signers = |key| [KnownSigner { name: "a".to_owned(), public_key: [key; 32] }];
         let (memory, valid) =
-            (NoteMemory::default(), [Cosignature { public_key: [1; 32], time: 7 }]);
+            (VerifiedNoteCache::default(), [Cosignature { public_key: [1; 32], time: 7 }]);
         memory.keep(&note(1), &signers(1), &valid);
         assert_eq!(memory.recall(&note(1), &signers(1)), Some(valid.to_vec()));
         assert_eq!(memory.recall(&note(2), &signers(1)), None);

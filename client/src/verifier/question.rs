@@ -4,7 +4,7 @@
 use std::future::Future;
 
 use ledger_proof::{
-    Origin, ReadHeight, ReadRequest, Trust, VerifiedAnswer, VerifiedCheckpoint, VerifiedRead,
+    Origin, ReadHeight, ReadRequest, Trust, VerifiedCheckpoint, VerifiedRead, VerifiedReadResult,
     VerifyError,
 };
 use ledger_proto::convert::Consistency;
@@ -17,7 +17,7 @@ use crate::transport::Transport;
 use crate::wire::{wire_consistency, wire_vault};
 
 /// A request whose response is proved against a checkpoint of a vault's log.
-pub(crate) trait ProofQuestion: Send + Sync {
+pub(crate) trait ProofRequest: Send + Sync {
     /// The encoded response with its proof.
     type Proof: Send + Sync;
     /// The verified content of the response.
@@ -38,12 +38,12 @@ pub(crate) trait ProofQuestion: Send + Sync {
         origin: &Origin,
         trust: &Trust<'_>,
         known: Option<&VerifiedCheckpoint>,
-    ) -> Result<ProvedAnswer<Self::Answer>, VerifyError>;
+    ) -> Result<ProvedResponse<Self::Answer>, VerifyError>;
 }
 
 /// A verified response.
 #[derive(Debug)]
-pub(crate) struct ProvedAnswer<A> {
+pub(crate) struct ProvedResponse<A> {
     pub(crate) answer: A,
     /// The checkpoint that it was verified against. Must be stored before the response is returned.
     pub(crate) checkpoint: VerifiedCheckpoint,
@@ -95,21 +95,21 @@ impl VerifiedOptions {
 
 /// A request for keys.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadQuestion<'a> {
+pub(crate) struct KeyReadRequest<'a> {
     pub(crate) keys: &'a [StateKey],
     pub(crate) options: VerifiedOptions,
 }
 
-impl<'a> ReadQuestion<'a> {
+impl<'a> KeyReadRequest<'a> {
     /// A request for keys in the newest state.
-    pub(crate) fn latest(keys: &'a [StateKey]) -> ReadQuestion<'a> {
-        ReadQuestion { keys, options: VerifiedOptions::default() }
+    pub(crate) fn latest(keys: &'a [StateKey]) -> KeyReadRequest<'a> {
+        KeyReadRequest { keys, options: VerifiedOptions::default() }
     }
 }
 
-impl ProofQuestion for ReadQuestion<'_> {
+impl ProofRequest for KeyReadRequest<'_> {
     type Proof = Vec<u8>;
-    type Answer = (VerifiedRead, VerifiedAnswer);
+    type Answer = (VerifiedRead, VerifiedReadResult);
 
     async fn fetch(
         &self,
@@ -141,13 +141,13 @@ impl ProofQuestion for ReadQuestion<'_> {
         origin: &Origin,
         trust: &Trust<'_>,
         known: Option<&VerifiedCheckpoint>,
-    ) -> Result<ProvedAnswer<(VerifiedRead, VerifiedAnswer)>, VerifyError> {
+    ) -> Result<ProvedResponse<(VerifiedRead, VerifiedReadResult)>, VerifyError> {
         let read = VerifiedRead::decode(proof)?;
         let at = self.options.read_at(known);
         let request = ReadRequest { origin, at, keys: self.keys };
         let proved = read.verify(&request, trust, known)?;
         let checkpoint = proved.block.checkpoint.clone();
-        Ok(ProvedAnswer { answer: (read, proved), checkpoint })
+        Ok(ProvedResponse { answer: (read, proved), checkpoint })
     }
 }
 

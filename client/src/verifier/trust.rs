@@ -21,7 +21,7 @@ pub const PINNED_BUNDLE_FILE: &str = "trust.bundle";
 /// Largest bundle file that is read, in bytes.
 pub const BUNDLE_BYTES_MAX: u64 = FILE_BYTES_MAX;
 /// Maximum responses fetched while following links. Each contains a few dozen links.
-const ANSWERS_MAX: usize = 64;
+const LINK_RESPONSES_MAX: usize = 64;
 
 /// The current bundle, if there is one.
 #[derive(Debug)]
@@ -145,7 +145,7 @@ async fn bundle_chain(
     mut links: Vec<Vec<u8>>,
 ) -> Result<Vec<TrustBundle>, ClientError> {
     let (mut chain, mut newest) = (vec![first.clone()], first);
-    for _ in 0..ANSWERS_MAX {
+    for _ in 0..LINK_RESPONSES_MAX {
         for link in &links {
             newest = followed(&newest, link)?;
             chain.push(newest.clone());
@@ -182,7 +182,7 @@ fn check_continues(pinned: &TrustBundle, chain: &[TrustBundle]) -> Result<(), Ve
 /// Reads a bundle file; `None` if it does not exist.
 pub fn read_bundle(path: &Path) -> Result<Option<TrustBundle>, ClientError> {
     let Some(bytes) = read_bounded(path)? else { return Ok(None) };
-    let damaged = |error: DecodeError| ClientError::StateDamaged {
+    let damaged = |error: DecodeError| ClientError::StateCorrupt {
         path: path.to_owned(),
         what: error.to_string(),
     };

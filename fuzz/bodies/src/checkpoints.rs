@@ -8,7 +8,11 @@ use crate::{DecodeOutcome, canonical, trust};
 pub(crate) fn checkpoint(input: &[u8]) -> DecodeOutcome {
     let Ok(text) = std::str::from_utf8(input) else { return DecodeOutcome::Refused };
     if let Ok(origin) = Origin::parse(text.trim_end_matches('\n')) {
-        assert_eq!(origin.to_string(), text.trim_end_matches('\n'), "origin encoding is not canonical");
+        assert_eq!(
+            origin.to_string(),
+            text.trim_end_matches('\n'),
+            "origin encoding is not canonical"
+        );
     }
     canonical(
         input,

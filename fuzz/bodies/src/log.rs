@@ -43,7 +43,10 @@ pub(crate) fn entry(input: &[u8]) -> DecodeOutcome {
         }
     }
     let is_admitted = check_entry_data(input, FEATURE_LEVEL).is_ok();
-    assert!(!is_admitted || outcome == DecodeOutcome::Accepted, "admitted an entry that does not decode");
+    assert!(
+        !is_admitted || outcome == DecodeOutcome::Accepted,
+        "admitted an entry that does not decode"
+    );
     // An entry at an earlier feature level may decode and still be rejected for containing newer commands.
     let is_of_today = entry.feature_level == FEATURE_LEVEL && entry.time_ns >> 63 == 0;
     assert!(

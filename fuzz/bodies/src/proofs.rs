@@ -4,7 +4,7 @@
 use std::cell::Cell;
 
 use ledger_proof::{
-    BlockHeader, KeyProof, ListCheck, ListPage, ListProof, ListQuestion, Origin, ReadFault,
+    BlockHeader, KeyProof, ListCheck, ListPage, ListProof, ListReadRequest, Origin, ReadFault,
     ReadHeight, ReadRequest, Receipt, ReceiptRequest, StateTree, TimeRule, Transaction,
     TransactionChoice, TreeAnchor, TreeStore, Trust, VerifiedList, VerifiedRead,
 };
@@ -45,7 +45,11 @@ pub(crate) fn list_proof(input: &[u8]) -> DecodeOutcome {
     if let Ok(items) = check.accept(&proof) {
         assert!(items.is_sorted_by(|left, right| left.key < right.key), "items ascend");
         assert!(items.iter().all(|item| item.key.starts_with(prefix)), "items are of the list");
-        assert_eq!(check.kept_key(), items.last().map(|item| &item.key[..]), "the last key is the cursor");
+        assert_eq!(
+            check.kept_key(),
+            items.last().map(|item| &item.key[..]),
+            "the last key is the cursor"
+        );
         assert!(check.accept(&proof).is_err(), "a page was accepted as its own successor");
     }
     let mut elsewhere = ListCheck::new(Digest([7; 32]), prefix, 0).expect("a legal prefix");
@@ -102,7 +106,7 @@ pub(crate) fn verified_list(input: &[u8]) -> DecodeOutcome {
         for len in [1, first.len() / 2, first.len()] {
             let prefix = &first[..len.min(first.len())];
             let at = ReadHeight::Height(list.block.header.height);
-            let question = ListQuestion { origin: &origin, at, prefix };
+            let question = ListReadRequest { origin: &origin, at, prefix };
             if let Ok((progress, items)) = list.verify(&question, &trust, None) {
                 assert!(items.len() <= list.page.values.len(), "no item without its value");
                 assert_eq!(progress.block().header, list.block.header, "the header that was sent");

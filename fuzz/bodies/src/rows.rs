@@ -59,6 +59,10 @@ fn keys(key: &[u8]) -> DecodeOutcome {
 pub(crate) fn state_key(input: &[u8]) -> DecodeOutcome {
     let Some(key) = StateKey::from_bytes(input) else { return DecodeOutcome::Refused };
     assert_eq!(key.as_bytes(), input, "a key is its bytes");
-    assert_eq!(StateKey::from_bytes(key.as_bytes()).as_ref(), Some(&key), "key does not round-trip");
+    assert_eq!(
+        StateKey::from_bytes(key.as_bytes()).as_ref(),
+        Some(&key),
+        "key does not round-trip"
+    );
     DecodeOutcome::Accepted
 }

@@ -20,7 +20,11 @@ pub(crate) fn records(input: &[u8]) -> DecodeOutcome {
     let len = input.len() as u64;
     let outcome = read_records(input, len);
     for other in [len.saturating_sub(1), len + 1].into_iter().filter(|other| *other != len) {
-        assert_eq!(read_records(input, other), DecodeOutcome::Refused, "accepted a file with the wrong length");
+        assert_eq!(
+            read_records(input, other),
+            DecodeOutcome::Refused,
+            "accepted a file with the wrong length"
+        );
     }
     outcome
 }

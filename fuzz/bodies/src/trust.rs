@@ -52,7 +52,11 @@ pub(crate) fn genesis(input: &[u8]) -> DecodeOutcome {
     if let Ok(genesis) = GenesisPromise::decode(input) {
         let numbers = genesis.numbered().map(|(node, _, founder)| (Some(node), founder.store));
         for (node, store) in numbers {
-            assert_eq!(genesis.node_of(store), node, "an initial member is identified by its store ID");
+            assert_eq!(
+                genesis.node_of(store),
+                node,
+                "an initial member is identified by its store ID"
+            );
         }
     }
     outcome

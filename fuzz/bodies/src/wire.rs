@@ -104,7 +104,11 @@ fn hello(wire: internal::HelloRequest) -> DecodeOutcome {
     let Some(identity) = &wire.identity else { return DecodeOutcome::Refused };
     let cluster = peers::cluster("cluster_id", &identity.cluster_id);
     if let Ok(cluster) = &cluster {
-        assert_eq!(peers::wire_cluster(*cluster), identity.cluster_id, "cluster ID does not round-trip");
+        assert_eq!(
+            peers::wire_cluster(*cluster),
+            identity.cluster_id,
+            "cluster ID does not round-trip"
+        );
     }
     let store = peers::store("store_id", &identity.store_id);
     outcome(cluster.and(store).and(peers::lane(wire.lane)))

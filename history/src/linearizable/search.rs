@@ -273,7 +273,8 @@ impl Steps<'_> {
             }
             if ahead.next_if_eq(&place).is_none() {
                 places.push(place);
-                limit_ns = limit_ns.min(step.returned_ns.expect("completed steps have a return time"));
+                limit_ns =
+                    limit_ns.min(step.returned_ns.expect("completed steps have a return time"));
             }
         }
         (places, limit_ns)

@@ -21,9 +21,9 @@ pub(super) fn find(key: &Key<'_>, budget: &mut Budget) -> Window {
     let configurations_max = budget.left() / SEARCHES_MIN;
     let search = RefCell::new((budget, false));
     let fails = |free: &BTreeSet<usize>| {
-        let (budget, is_cut_short) = &mut *search.borrow_mut();
+        let (budget, is_minimization_incomplete) = &mut *search.borrow_mut();
         let (outcome, _) = budget.search(&freed(steps, free), configurations_max);
-        *is_cut_short |= outcome == SearchOutcome::NotDecided;
+        *is_minimization_incomplete |= outcome == SearchOutcome::NotDecided;
         outcome == SearchOutcome::Illegal
     };
     let mut free = free_after_the_contradiction(steps, &fails);
@@ -47,8 +47,8 @@ pub(super) fn find(key: &Key<'_>, budget: &mut Budget) -> Window {
     }
     let shown = shown(steps, &free).into_iter().map(|step| operations[step.operation].clone());
     let (operations, of) = (shown.collect(), operations.len());
-    let is_cut_short = search.into_inner().1;
-    Window { vault: *vault, key: (*name).to_owned(), operations, of, is_cut_short }
+    let is_minimization_incomplete = search.into_inner().1;
+    Window { vault: *vault, key: (*name).to_owned(), operations, of, is_minimization_incomplete }
 }
 
 /// Relaxes everything that returned after the first moment at which no order was left.

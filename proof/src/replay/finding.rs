@@ -38,7 +38,9 @@ pub enum FindingKind {
         before: u64,
         found: u64,
     },
-    #[error("block time is {found}, expected {expected} from the transactions and the previous block")]
+    #[error(
+        "block time is {found}, expected {expected} from the transactions and the previous block"
+    )]
     BlockTime {
         /// The later of the transactions' time and the previous block's time, Unix nanoseconds.
         expected: u64,
@@ -59,7 +61,9 @@ pub enum FindingKind {
         found: (u64, u64, u64),
     },
     /// Genesis has transactions, or another block has none.
-    #[error("block has {found} transactions, but genesis must have none and other blocks at least one")]
+    #[error(
+        "block has {found} transactions, but genesis must have none and other blocks at least one"
+    )]
     TransactionsMisplaced { found: usize },
     #[error("transaction count mismatch: the block has {expected}, the header has {found}")]
     TransactionCount { expected: usize, found: u32 },
@@ -70,7 +74,9 @@ pub enum FindingKind {
     #[error("the transaction has no operations")]
     NoOperations,
     /// The transactions of a block, which come from one log entry, have different times.
-    #[error("transaction time {found} differs from the time of the block's first transaction, {expected}")]
+    #[error(
+        "transaction time {found} differs from the time of the block's first transaction, {expected}"
+    )]
     TransactionTime {
         /// Time of the first, Unix nanoseconds.
         expected: u64,
@@ -94,7 +100,9 @@ pub enum FindingKind {
     },
     #[error("operation outcome mismatch: computed {expected:?}, the block has {found:?}")]
     Outcome { expected: Outcome, found: Outcome },
-    #[error("the recovery flag must be set if and only if a recovery is the block's only operation")]
+    #[error(
+        "the recovery flag must be set if and only if a recovery is the block's only operation"
+    )]
     RecoveryForm,
     /// A recovery that does not name the block before it, or does not begin a later log epoch.
     #[error("a recovery to log epoch {log_epoch} by {who:?} ({why:?}) does not continue the chain")]

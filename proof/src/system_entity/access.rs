@@ -7,7 +7,7 @@ use crate::encoding::{DecodeError, Field as _, Reader, Writer};
 use crate::hash;
 
 /// Key of the marker that enables authorization. Without it, every caller has full access.
-pub const CLOSED_KEY: &str = "access/closed";
+pub const AUTH_ENABLED_KEY: &str = "access/closed";
 /// Prefix of the keys of all grants.
 pub const GRANT_PREFIX: &str = "grant/";
 
@@ -69,12 +69,12 @@ impl SystemEntity for GrantEntity {
 
 /// The marker that authorization is enabled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ClosedEntity {
+pub struct AuthEnabledEntity {
     /// When authorization was enabled, in Unix nanoseconds.
     pub closed_at_ns: u64,
 }
 
-impl SystemEntity for ClosedEntity {
+impl SystemEntity for AuthEnabledEntity {
     const KIND: &'static str = "closed entity";
 
     crate::fields!(closed_at_ns);
@@ -118,7 +118,10 @@ mod tests {
         // The flag of the vault.
         vault_alone[10] = 1;
         assert!(GrantEntity::decode(&vault_alone).is_err());
-        assert_eq!(ClosedEntity { closed_at_ns: 4 }.encode(), [&[1][..], &numbers(4)].concat());
+        assert_eq!(
+            AuthEnabledEntity { closed_at_ns: 4 }.encode(),
+            [&[1][..], &numbers(4)].concat()
+        );
     }
 
     #[test]

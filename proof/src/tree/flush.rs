@@ -153,7 +153,7 @@ impl StateTree {
     fn encode_page(&self, page_root: u32, scratch: &mut Scratch) -> Vec<u8> {
         let Scratch { visits, listed, prefix, prefix_before, .. } = scratch;
         self.list_subtrees(page_root, visits, listed);
-        self.go_down_to_keys(listed);
+        self.descend_to_keys(listed);
         let mut encoder = PageEncoder::new(listed.len(), prefix_before);
         for &ListedSubtree { separator, place, node, leaf_count, page } in &*listed {
             let hash = &self.branches.hashes(place.branch)[place.side];
@@ -206,7 +206,7 @@ impl StateTree {
 
     /// Replaces each bucket with a node below it that stores a key. All traversals advance in lockstep so that their
     /// cache misses overlap. Done sequentially, they took most of the flush time of a large tree.
-    fn go_down_to_keys(&self, listed: &mut [ListedSubtree]) {
+    fn descend_to_keys(&self, listed: &mut [ListedSubtree]) {
         let mut is_moving = true;
         while is_moving {
             is_moving = false;

@@ -242,7 +242,7 @@ impl ListProof {
 
     /// The key after which the list continues, according to this proof alone; `None` if its leaves are the last of the
     /// list. For the prover: a verifier uses [`super::ListCheck`].
-    pub fn goes_on_after(&self, prefix: &[u8]) -> Option<&[u8]> {
+    pub fn continuation_key(&self, prefix: &[u8]) -> Option<&[u8]> {
         let ListProof::Page(page) = self else { return None };
         let is_edge = |(bit, _): &(u16, Digest)| *bit < bits::count(prefix);
         match page.right.iter().all(is_edge) {

@@ -168,7 +168,9 @@ impl StateTree {
         let loaded = loaded.expect("a decoded page has two entries or more");
         let (_, expected, _) = self.slot();
         if loaded.hash != expected || loaded.leaf_count != leaf_count {
-            return Err(ReadFault::corrupt("a page of the state tree has the wrong hash or leaf count"));
+            return Err(ReadFault::corrupt(
+                "a page of the state tree has the wrong hash or leaf count",
+            ));
         }
         let super::Node::Branch(root) = loaded.node.view() else {
             unreachable!("two entries make a branch");

@@ -95,7 +95,8 @@ impl PageEncoder<'_> {
     }
 
     fn entry(&mut self, separator: u16, tag: u8, hash: &Digest) -> Writer<'_> {
-        self.entries_left = self.entries_left.checked_sub(1).expect("no more entries than declared");
+        self.entries_left =
+            self.entries_left.checked_sub(1).expect("no more entries than declared");
         let mut writer = Writer::new(&mut self.bytes);
         writer.u16(separator);
         writer.u8(tag);

@@ -68,7 +68,7 @@ impl ChangeSelection {
             }
         };
         let wanted =
-            self.filters.is_empty() || self.filters.iter().any(|one| lets_through(one, &key));
+            self.filters.is_empty() || self.filters.iter().any(|one| filter_matches(one, &key));
         wanted.then(|| v1::Change {
             key: Some(key),
             kind: kind.into(),
@@ -102,7 +102,7 @@ fn checked(filter: v1::ChangeFilter) -> Result<(Of, Option<String>), ConvertErro
     Ok((of, filter.relation))
 }
 
-fn lets_through((of, relation): &(Of, Option<String>), key: &Key) -> bool {
+fn filter_matches((of, relation): &(Of, Option<String>), key: &Key) -> bool {
     let one = match key {
         Key::Entity(key) => {
             return matches!(of, Of::EntityPrefix(prefix) if key.starts_with(prefix.as_str()));

@@ -173,7 +173,10 @@ fn published_methods_are_wire_compatible() {
     }
     for (message, field, reason) in MISSING.iter().chain(&DIFFERENT) {
         let pair = ((*message).to_owned(), (*field).to_owned());
-        assert!(comparison.excused.contains(&pair), "{message}.{field} no longer needs its exception: {reason}");
+        assert!(
+            comparison.excused.contains(&pair),
+            "{message}.{field} no longer needs its exception: {reason}"
+        );
     }
     let messages: BTreeSet<&String> = comparison.compared.iter().map(|(of, _)| of).collect();
     let facts = facts["messages"].as_object().unwrap();

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroUsize;
 
-use ledger_proof::system_entity::{CLOSED_KEY, CLUSTER_KEY, SystemEntity};
+use ledger_proof::system_entity::{AUTH_ENABLED_KEY, CLUSTER_KEY, SystemEntity};
 use ledger_types::ClusterId;
 
 use super::*;
@@ -272,6 +272,6 @@ fn authorization_counts_as_enabled_until_known_disabled() {
     };
     assert!(!learn(value(Some(Vec::new()), "sequence/node")), "nothing of the cluster yet");
     assert!(learn(value(Some(cluster.encode()), CLUSTER_KEY)), "it was opened meanwhile");
-    assert!(!learn(value(Some(Vec::new()), CLOSED_KEY)));
-    assert!(learn(value(None, CLOSED_KEY)));
+    assert!(!learn(value(Some(Vec::new()), AUTH_ENABLED_KEY)));
+    assert!(learn(value(None, AUTH_ENABLED_KEY)));
 }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use ledger_proof::system_entity::{
-    CLOSED_KEY, CLUSTER_KEY, ClusterEntity, GrantEntity, NamespaceEntity, NamespaceNameEntity,
-    NodeEntity, RecoveryEntity, ShardEntity, SystemEntity, TombstoneEntity, VaultEntity,
-    bundle_key, grant_key, namespace_key, node_key, recovery_key, shard_key, tombstone_key,
-    vault_key,
+    AUTH_ENABLED_KEY, CLUSTER_KEY, ClusterEntity, GrantEntity, NamespaceEntity,
+    NamespaceNameEntity, NodeEntity, RecoveryEntity, ShardEntity, SystemEntity, TombstoneEntity,
+    VaultEntity, bundle_key, grant_key, namespace_key, node_key, recovery_key, shard_key,
+    tombstone_key, vault_key,
 };
 use ledger_proof::{DecodeError, TrustBundle};
 use ledger_types::{NamespaceId, NodeId, ReplicaId, ShardId, VaultRef};
@@ -45,7 +45,9 @@ pub struct Delta {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum DirectoryError {
-    #[error("metadata revision gap: the cache is at revision {have}, but the delta starts after {base}")]
+    #[error(
+        "metadata revision gap: the cache is at revision {have}, but the delta starts after {base}"
+    )]
     Gap { have: u64, base: u64 },
     /// A value does not match its key or cannot be decoded.
     #[error("malformed metadata entity {key}: {source}")]
@@ -327,7 +329,7 @@ impl TypedChange {
                 let own_key = |grant: &GrantEntity| grant_key(&grant.identity, grant.scope);
                 TypedChange::Grant(key.to_owned(), named(key, value, own_key)?)
             }
-            _ if key == CLOSED_KEY => TypedChange::Closed(value.is_some()),
+            _ if key == AUTH_ENABLED_KEY => TypedChange::Closed(value.is_some()),
             _ => return Ok(None),
         }))
     }
@@ -345,9 +347,10 @@ fn named<E: SystemEntity>(
 ) -> Result<Option<E>, DecodeError> {
     let entity: Option<E> = decode(value)?;
     match entity {
-        Some(entity) if own_key(&entity) != key => {
-            Err(DecodeError::Invalid { field: E::KIND, rule: "has an ID that does not match its key" })
-        }
+        Some(entity) if own_key(&entity) != key => Err(DecodeError::Invalid {
+            field: E::KIND,
+            rule: "has an ID that does not match its key",
+        }),
         entity => Ok(entity),
     }
 }

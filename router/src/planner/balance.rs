@@ -47,7 +47,7 @@ impl Draft<'_> {
         let shard = &self.layout.shards[shard];
         !shard.is_changing
             && !shard.is_pinned
-            && shard.is_rested
+            && shard.is_cooled_down
             && shard.voters.iter().all(|voter| voter.is_alive)
     }
 
@@ -99,7 +99,10 @@ impl Draft<'_> {
                 continue;
             }
             let after = self.layout.load(target, measure);
-            assert!(after < before, "each move must lower the sum of squared loads, so that balancing terminates");
+            assert!(
+                after < before,
+                "each move must lower the sum of squared loads, so that balancing terminates"
+            );
             sources.push((self.layout.load(source, measure), source));
         }
     }

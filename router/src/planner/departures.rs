@@ -9,7 +9,7 @@ use std::time::Duration;
 use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity};
 use ledger_types::NodeId;
 
-use super::{QUIET_AFTER, ReportTable};
+use super::{REPORT_TIMEOUT, ReportTable};
 
 /// A node that has waited this long to exit is drained, assuming that no peer will return. A rolling restart is faster.
 const DRAINED_AFTER: Duration = Duration::from_secs(60);
@@ -38,7 +38,7 @@ impl Departures {
     ) -> bool {
         self.waiting.entry(node).or_insert(now);
         let is_gone =
-            |id: NodeId| reports.silence(now, id) > QUIET_AFTER || self.allowed.contains(&id);
+            |id: NodeId| reports.silence(now, id) > REPORT_TIMEOUT || self.allowed.contains(&id);
         let is_up = |id: NodeId| !is_gone(id) && reports.report(id).is_some();
         let members = nodes.iter().filter(|one| one.state != NodeState::Removed);
         // A new leader of `_system` has no reports yet, so a missing report does not mean that a node is down.

@@ -5,7 +5,7 @@
 
 use super::layout::{Layout, Measure};
 use super::receivers::{Opening, Receivers, Shortage, Urgency};
-use super::{OBSTACLES_MAX, PlanReason, PlanRefusal, ReplicaChange};
+use super::{OBSTACLES_MAX, PlanBlocker, PlanReason, ReplicaChange};
 
 /// The changes planned so far, and the resulting layout.
 #[derive(Debug)]
@@ -13,7 +13,7 @@ pub(super) struct Draft<'a> {
     pub(super) layout: &'a mut Layout,
     pub(super) receivers: Receivers,
     pub(super) changes: Vec<ReplicaChange>,
-    pub(super) obstacles: Vec<PlanRefusal>,
+    pub(super) obstacles: Vec<PlanBlocker>,
     /// True if a needed change waits for a busy target node or for a shard's cooldown.
     pub(super) is_waiting: bool,
 }
@@ -54,7 +54,7 @@ impl Draft<'_> {
     }
 
     /// Picks up to `count` nodes for new replicas, taking into account the voters that are not `leaving`.
-    pub(super) fn find_places(
+    pub(super) fn find_target_nodes(
         &mut self,
         shard: usize,
         leaving: &[usize],
@@ -71,7 +71,7 @@ impl Draft<'_> {
                     break;
                 }
                 Err(Shortage::Missing) => {
-                    self.note(self.layout.no_place(shard));
+                    self.note(self.layout.no_eligible_node(shard));
                     break;
                 }
             }
@@ -83,14 +83,14 @@ impl Draft<'_> {
     pub(super) fn replace(&mut self, shard: usize, leaving: &[usize], reason: PlanReason) {
         let urgency =
             if reason == PlanReason::Drain { Urgency::Patient } else { Urgency::Immediate };
-        let places = self.find_places(shard, leaving, leaving.len(), urgency);
+        let places = self.find_target_nodes(shard, leaving, leaving.len(), urgency);
         if !places.is_empty() {
             self.change(shard, &places, &leaving[..places.len()], reason);
         }
     }
 
     /// Records why a needed change is blocked.
-    pub(super) fn note(&mut self, refusal: PlanRefusal) {
+    pub(super) fn note(&mut self, refusal: PlanBlocker) {
         if self.obstacles.len() < OBSTACLES_MAX && !self.obstacles.contains(&refusal) {
             self.obstacles.push(refusal);
         }

@@ -12,7 +12,7 @@ use ledger_types::{NodeId, ShardId};
 
 use super::layout::{Layout, ShardLayout};
 use super::{
-    ClusterView, PlanReason, PlanRefusal, REPLICATION_FACTOR_MAX, ReplicaChange, plan_changes,
+    ClusterView, PlanBlocker, PlanReason, REPLICATION_FACTOR_MAX, ReplicaChange, plan_changes,
 };
 
 /// Assumed snapshot send rate of one node.
@@ -44,7 +44,7 @@ pub struct DryRun {
     /// Lower bound for the copy time, given each node's limited send rate.
     pub duration: Duration,
     /// Why the remaining changes are blocked.
-    pub obstacles: Vec<PlanRefusal>,
+    pub obstacles: Vec<PlanBlocker>,
     /// False if the run exceeded its budget, so that only the first changes were planned.
     pub is_complete: bool,
 }
@@ -52,7 +52,7 @@ pub struct DryRun {
 /// Validates a request and runs the planner to completion on a copy of the cluster. This can take seconds in a large
 /// cluster, so call it on a blocking thread. An error names what blocks the request. On success, the result is what the
 /// planner will do unless the cluster changes.
-pub fn dry_run(view: &ClusterView<'_>, request: &PlanRequest) -> Result<DryRun, PlanRefusal> {
+pub fn dry_run(view: &ClusterView<'_>, request: &PlanRequest) -> Result<DryRun, PlanBlocker> {
     let mut settings = view.settings.clone();
     if let PlanRequest::Decommission(nodes) = request {
         settings.confirmed_lost.extend(nodes);
@@ -83,31 +83,31 @@ pub fn dry_run(view: &ClusterView<'_>, request: &PlanRequest) -> Result<DryRun, 
 fn find_remnant(
     layout: &Layout,
     drained: &BTreeSet<NodeId>,
-    obstacles: &[PlanRefusal],
-) -> Option<PlanRefusal> {
+    obstacles: &[PlanBlocker],
+) -> Option<PlanBlocker> {
     let nodes: Vec<usize> = drained.iter().filter_map(|node| layout.index_of(*node)).collect();
     let has_replica = |shard: &usize| nodes.iter().any(|node| layout.has_replica(*node, *shard));
     let place = (0..layout.shards.len()).find(has_replica)?;
     let remnant = &layout.shards[place];
     if remnant.is_changing {
-        return Some(PlanRefusal::ShardChanging { shard: remnant.id });
+        return Some(PlanBlocker::ShardChanging { shard: remnant.id });
     }
-    let is_about = |refusal: &&PlanRefusal| match refusal {
-        PlanRefusal::NoMajority { shard, .. } | PlanRefusal::FixedThreshold { shard, .. } => {
+    let is_about = |refusal: &&PlanBlocker| match refusal {
+        PlanBlocker::NoMajority { shard, .. } | PlanBlocker::FixedThreshold { shard, .. } => {
             *shard == remnant.id
         }
         _ => false,
     };
-    Some(obstacles.iter().find(is_about).cloned().unwrap_or_else(|| layout.no_place(place)))
+    Some(obstacles.iter().find(is_about).cloned().unwrap_or_else(|| layout.no_eligible_node(place)))
 }
 
-fn check_factor(layout: &Layout, factor: usize) -> Result<(), PlanRefusal> {
+fn check_factor(layout: &Layout, factor: usize) -> Result<(), PlanBlocker> {
     if factor.is_multiple_of(2) || factor > REPLICATION_FACTOR_MAX {
-        return Err(PlanRefusal::BadFactor { factor, max: REPLICATION_FACTOR_MAX });
+        return Err(PlanBlocker::BadFactor { factor, max: REPLICATION_FACTOR_MAX });
     }
     let left = layout.active;
     if left < factor {
-        return Err(PlanRefusal::TooFewNodes { left, factor });
+        return Err(PlanBlocker::TooFewNodes { left, factor });
     }
     let Threshold::Fixed(threshold) = layout.threshold else { return Ok(()) };
     let threshold = usize::from(threshold);
@@ -115,32 +115,32 @@ fn check_factor(layout: &Layout, factor: usize) -> Result<(), PlanRefusal> {
     let changed = layout.shards.iter().find(|shard| {
         shard.id != ShardId::SYSTEM && (shard.voters.len() < factor || factor < threshold)
     });
-    let refusal = |shard| PlanRefusal::FixedThreshold { shard, voters: factor, threshold };
+    let refusal = |shard| PlanBlocker::FixedThreshold { shard, voters: factor, threshold };
     changed.map_or(Ok(()), |shard| Err(refusal(shard.id)))
 }
 
 /// Marks the nodes as draining. Errors if too few nodes would remain.
-fn drain(layout: &mut Layout, drained: &BTreeSet<NodeId>) -> Result<(), PlanRefusal> {
+fn drain(layout: &mut Layout, drained: &BTreeSet<NodeId>) -> Result<(), PlanBlocker> {
     for &node in drained {
-        let place = layout.index_of(node).ok_or(PlanRefusal::UnknownNode { node })?;
+        let place = layout.index_of(node).ok_or(PlanBlocker::UnknownNode { node })?;
         if layout.nodes[place].state == NodeState::Removed {
-            return Err(PlanRefusal::NodeRemoved { node });
+            return Err(PlanBlocker::NodeRemoved { node });
         }
         layout.drain(place);
     }
     let (left, factor) = (layout.active, layout.factor);
     if left == 0 {
-        return Err(PlanRefusal::LastNode);
+        return Err(PlanBlocker::LastNode);
     }
     // A cluster that never reached its replication factor only has to keep its current replica counts.
     let needed = layout.shards.iter().map(|shard| shard.voters.len().min(factor)).max();
     if left < needed.unwrap_or(0) {
-        return Err(PlanRefusal::TooFewNodes { left, factor });
+        return Err(PlanBlocker::TooFewNodes { left, factor });
     }
     let Threshold::Fixed(threshold) = layout.threshold else { return Ok(()) };
     let threshold = usize::from(threshold);
     let is_cut = |shard: &&ShardLayout| left < threshold && left < shard.voters.len();
-    let refusal = |shard| PlanRefusal::FixedThreshold { shard, voters: left, threshold };
+    let refusal = |shard| PlanBlocker::FixedThreshold { shard, voters: left, threshold };
     layout.shards.iter().find(is_cut).map_or(Ok(()), |shard| Err(refusal(shard.id)))
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ledger_proof::system_entity::{NodeEntity, NodeState};
 use ledger_types::NodeId;
 
-use super::{ClusterView, PlanRefusal, QUIET_AFTER};
+use super::{ClusterView, PlanBlocker, REPORT_TIMEOUT};
 
 /// At most one in this many nodes is declared lost automatically at a time, but always at least one.
 const NODES_PER_LOSS: usize = 5;
@@ -31,7 +31,7 @@ pub(super) enum NodeHealth {
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     pub(super) nodes: BTreeSet<NodeId>,
-    pub(super) refusal: Option<PlanRefusal>,
+    pub(super) refusal: Option<PlanBlocker>,
 }
 
 /// Finds the nodes whose replicas are to be replaced.
@@ -45,7 +45,7 @@ pub(super) fn find_losses(view: &ClusterView<'_>) -> Losses {
         |node: &NodeEntity| view.shards.iter().any(|shard| shard.replica_on(node.id).is_some());
     // Nodes that one failure cut off sent their last reports at different times. Count them together, or the first one
     // would be declared lost on its own.
-    let counted_after = lost_after.saturating_sub(QUIET_AFTER);
+    let counted_after = lost_after.saturating_sub(REPORT_TIMEOUT);
     let silent = members.iter().filter(|node| is_silent(node, counted_after) && has_replica(node));
     let (confirmed, suspects): (Vec<&NodeEntity>, Vec<&NodeEntity>) =
         silent.partition(|node| view.settings.confirmed_lost.contains(&node.id));
@@ -60,17 +60,17 @@ fn check_losses(
     members: &[&NodeEntity],
     suspects: &[&NodeEntity],
     is_silent: impl Fn(&NodeEntity) -> bool,
-) -> Option<PlanRefusal> {
+) -> Option<PlanBlocker> {
     if suspects.len() <= 1 {
         return None;
     }
     let max = (members.len() / NODES_PER_LOSS).max(1);
     if suspects.len() > max {
-        return Some(PlanRefusal::ManySilentNodes { silent: suspects.len(), max });
+        return Some(PlanBlocker::ManyUnresponsiveNodes { silent: suspects.len(), max });
     }
     let reporting = members.iter().filter(|node| !is_silent(node));
     let reporting: BTreeSet<&str> = reporting.map(|node| node.zone.as_str()).collect();
     let mut zones = suspects.iter().map(|node| node.zone.as_str());
     let zone = zones.find(|zone| !zone.is_empty() && !reporting.contains(zone))?;
-    Some(PlanRefusal::SilentZone { zone: zone.to_owned() })
+    Some(PlanBlocker::UnresponsiveZone { zone: zone.to_owned() })
 }

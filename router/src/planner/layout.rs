@@ -11,9 +11,9 @@ use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity, ShardRepli
 use ledger_types::{NodeId, ReplicaId, ShardId};
 
 use super::health::{Losses, NodeHealth, find_losses};
-use super::reports::{QUIET_AFTER, SHARD_BYTES_MAX};
+use super::reports::{REPORT_TIMEOUT, SHARD_BYTES_MAX};
 use super::{
-    ClusterView, Neighbor, PlanReason, PlanRefusal, REPLICATION_FACTOR_MAX, ReplicaChange,
+    ClusterView, Neighbor, PlanBlocker, PlanReason, REPLICATION_FACTOR_MAX, ReplicaChange,
 };
 use crate::placement::Voter;
 
@@ -22,7 +22,7 @@ const STEADY_AFTER: Duration = Duration::from_secs(60);
 /// How long five nodes must have reported steadily before `_system` grows to five voters.
 const SYSTEM_GROWS_AFTER: Duration = Duration::from_secs(600);
 /// Cooldown after a shard's last change before it may be rebalanced.
-const REST_TIME: Duration = Duration::from_secs(600);
+const REBALANCE_COOLDOWN: Duration = Duration::from_secs(600);
 /// Maximum number of incoming replicas per node. Each one copies the whole state of its shard.
 pub(super) const INCOMING_PER_NODE_MAX: usize = 2;
 /// Fixed cost of a replica, for its share of the Raft log. It also makes empty shards spread by count.
@@ -91,7 +91,7 @@ pub(super) struct ShardLayout {
     pub(super) is_changing: bool,
     /// The voter counts before the change in progress, if there is one.
     old_votes: Votes,
-    pub(super) is_rested: bool,
+    pub(super) is_cooled_down: bool,
     /// For a transit shard, the shard that it must be co-located with.
     pub(super) neighbor: Option<ShardId>,
     /// True if the transit shard must not move yet.
@@ -100,7 +100,7 @@ pub(super) struct ShardLayout {
     pub(super) is_pinned: bool,
     pub(super) leader: Option<usize>,
     /// True if the leader's cooldown has passed, so that leadership may be rebalanced by writes.
-    pub(super) is_leader_rested: bool,
+    pub(super) is_leader_cooled_down: bool,
     bytes: u64,
     pub(super) writes: u64,
 }
@@ -138,7 +138,7 @@ pub(super) struct Layout {
     pub(super) factor: usize,
     pub(super) threshold: Threshold,
     /// Blockers that were found while building the layout.
-    pub(super) obstacles: Vec<PlanRefusal>,
+    pub(super) obstacles: Vec<PlanBlocker>,
     next_replica_id: u64,
 }
 
@@ -147,7 +147,10 @@ impl Layout {
         assert!(view.nodes.is_sorted_by_key(|node| node.id), "nodes must be sorted by ID");
         assert!(view.shards.is_sorted_by_key(|shard| shard.id), "shards must be sorted by ID");
         let factor = view.settings.replication_factor;
-        assert!((1..=REPLICATION_FACTOR_MAX).contains(&factor), "the replication factor must be validated");
+        assert!(
+            (1..=REPLICATION_FACTOR_MAX).contains(&factor),
+            "the replication factor must be validated"
+        );
         let losses = find_losses(view);
         let mut zones: BTreeMap<&str, usize> = BTreeMap::from([("", NO_ZONE)]);
         let mut nodes = Vec::with_capacity(view.nodes.len());
@@ -185,11 +188,11 @@ impl Layout {
         &self,
         view: &ClusterView<'_>,
         entity: &ShardEntity,
-    ) -> Result<ShardLayout, PlanRefusal> {
+    ) -> Result<ShardLayout, PlanBlocker> {
         let is_changing = entity.is_changing();
         let (mut voters, mut leaving, mut old) = (Vec::new(), Vec::new(), Vec::new());
         for replica in &entity.replicas {
-            let unknown = PlanRefusal::UnknownNode { node: replica.node };
+            let unknown = PlanBlocker::UnknownNode { node: replica.node };
             let node = self.index_of(replica.node).ok_or(unknown)?;
             let voter = self.voter_layout(view, replica, node);
             if replica.in_old_set {
@@ -213,12 +216,13 @@ impl Layout {
             leaving,
             is_changing,
             old_votes: Votes::of(&old),
-            is_rested: view.reports.rest(view.now, entity.id, entity.epoch) >= REST_TIME,
+            is_cooled_down: view.reports.rest(view.now, entity.id, entity.epoch)
+                >= REBALANCE_COOLDOWN,
             neighbor: neighbor.map(|neighbor| neighbor.shard),
             is_held: neighbor.is_some_and(|neighbor| neighbor.is_held),
             is_pinned: neighbor.is_some() || view.neighbors.values().any(is_neighbor),
             leader: leader.and_then(|(node, _)| self.index_of(node)),
-            is_leader_rested: leader.is_some_and(|(_, since)| since >= REST_TIME),
+            is_leader_cooled_down: leader.is_some_and(|(_, since)| since >= REBALANCE_COOLDOWN),
             bytes: bytes.min(SHARD_BYTES_MAX) + LOG_BYTES,
             writes: load.writes_per_second,
         })
@@ -295,14 +299,14 @@ impl Layout {
     }
 
     /// The error for a shard whose new replica fits on no node.
-    pub(super) fn no_place(&self, shard: usize) -> PlanRefusal {
+    pub(super) fn no_eligible_node(&self, shard: usize) -> PlanBlocker {
         let eligible = (0..self.nodes.len()).filter(|node| self.nodes[*node].is_eligible);
         let (mut nodes, mut full, bytes) = (0, 0, self.shards[shard].bytes);
         for node in eligible {
             nodes += 1;
             full += usize::from(!self.has_replica(node, shard) && !self.has_room(node, bytes));
         }
-        PlanRefusal::NoPlace { shard: self.shards[shard].id, nodes, full }
+        PlanBlocker::NoEligibleNode { shard: self.shards[shard].id, nodes, full }
     }
 
     fn count_nodes(&mut self) {
@@ -363,7 +367,7 @@ impl Layout {
         shard: usize,
         add: &[usize],
         remove: &[usize],
-    ) -> Option<PlanRefusal> {
+    ) -> Option<PlanBlocker> {
         let shard = &self.shards[shard];
         let before = if shard.is_changing { shard.old_votes } else { Votes::of(&shard.voters) };
         let staying = shard.voters.iter().filter(|voter| !remove.contains(&voter.node));
@@ -380,11 +384,11 @@ impl Layout {
         let votes = [before, after, confirming];
         if let Some(votes) = votes.into_iter().find(|votes| !votes.is_majority()) {
             let Votes { alive, all: voters } = votes;
-            return Some(PlanRefusal::NoMajority { shard: shard.id, alive, voters });
+            return Some(PlanBlocker::NoMajority { shard: shard.id, alive, voters });
         }
         let threshold = self.fewest_signers();
         if after.all < threshold.min(shard.voters.len()) {
-            return Some(PlanRefusal::FixedThreshold {
+            return Some(PlanBlocker::FixedThreshold {
                 shard: shard.id,
                 voters: after.all,
                 threshold,
@@ -392,7 +396,7 @@ impl Layout {
         }
         // The voters of `_system` sign the trust bundle that names the next ones.
         let is_signed = shard.id != ShardId::SYSTEM || before.alive >= threshold;
-        let refusal = PlanRefusal::TooFewSigners { alive: before.alive, required: threshold };
+        let refusal = PlanBlocker::TooFewSigners { alive: before.alive, required: threshold };
         (!is_signed).then_some(refusal)
     }
 
@@ -404,8 +408,15 @@ impl Layout {
         remove: &[usize],
         reason: PlanReason,
     ) -> ReplicaChange {
-        assert_eq!(self.find_refusal(place, add, remove), None, "the change must be able to complete");
-        assert!(add.iter().all(|node| self.fits(*node, place)), "new replicas must fit on their nodes");
+        assert_eq!(
+            self.find_refusal(place, add, remove),
+            None,
+            "the change must be able to complete"
+        );
+        assert!(
+            add.iter().all(|node| self.fits(*node, place)),
+            "new replicas must fit on their nodes"
+        );
         if !self.shards[place].is_changing {
             self.shards[place].old_votes = Votes::of(&self.shards[place].voters);
         }
@@ -448,7 +459,10 @@ impl Layout {
         let shard = &mut self.shards[place];
         let position = shard.voters.iter().position(|voter| voter.node == node);
         let voter = shard.voters.remove(position.expect("the removed replica must be a voter"));
-        assert!(voter.is_incoming || !shard.is_changing, "a shard allows one membership change at a time");
+        assert!(
+            voter.is_incoming || !shard.is_changing,
+            "a shard allows one membership change at a time"
+        );
         shard.leaving.push(node);
         let node = &mut self.nodes[node];
         node.incoming -= usize::from(voter.is_incoming);
@@ -479,7 +493,7 @@ impl Layout {
         }
         self.count_nodes();
         for shard in &mut self.shards {
-            shard.is_rested = true;
+            shard.is_cooled_down = true;
             let is_stopped = shard.voters.iter().any(|voter| voter.is_incoming && !voter.is_alive);
             let votes = Votes::of(&shard.voters);
             let can_end = votes.is_majority() && shard.old_votes.is_majority() && !is_stopped;
@@ -512,7 +526,7 @@ fn node_layout(
     let report = view.reports.report(node.id);
     let health = if losses.nodes.contains(&node.id) {
         NodeHealth::Lost
-    } else if view.reports.silence(view.now, node.id) > QUIET_AFTER || report.is_none() {
+    } else if view.reports.silence(view.now, node.id) > REPORT_TIMEOUT || report.is_none() {
         NodeHealth::Quiet
     } else if steady_for < STEADY_AFTER {
         NodeHealth::Unsteady

@@ -225,7 +225,7 @@ impl LeaderChoice<'_> {
         let is_meant = |shard: &usize| {
             self.leaders[*shard] == Some(source)
                 && shards[*shard].writes > 0
-                && shards[*shard].is_leader_rested
+                && shards[*shard].is_leader_cooled_down
         };
         let led = self.layout.nodes[source].shards.iter().copied().filter(is_meant);
         let mut led: Vec<usize> = led.collect();

@@ -7,7 +7,7 @@ use ledger_types::ShardId;
 
 use super::draft::Draft;
 use super::layout::{INCOMING_PER_NODE_MAX, LOG_BYTES, Layout, Measure};
-use super::{ClusterView, PlanReason, PlanRefusal};
+use super::{ClusterView, PlanBlocker, PlanReason};
 
 impl Draft<'_> {
     /// Moves each transit shard to the nodes of its neighbor, all replicas in one change.
@@ -54,12 +54,12 @@ impl Layout {
     }
 
     /// Why a node of `neighbor` cannot take a replica of this size, ignoring the limit on incoming replicas.
-    fn obstacle_of(&self, node: usize, neighbor: usize, bytes: u64) -> Option<PlanRefusal> {
+    fn obstacle_of(&self, node: usize, neighbor: usize, bytes: u64) -> Option<PlanBlocker> {
         let (shard, id) = (self.shards[neighbor].id, self.nodes[node].id);
         if !self.nodes[node].is_eligible {
-            return Some(PlanRefusal::NodeUnavailable { shard, node: id });
+            return Some(PlanBlocker::NodeUnavailable { shard, node: id });
         }
-        (!self.has_room(node, bytes)).then_some(PlanRefusal::NodeFull { shard, node: id })
+        (!self.has_room(node, bytes)).then_some(PlanBlocker::NodeFull { shard, node: id })
     }
 }
 
@@ -70,7 +70,7 @@ pub fn check_nodes(
     source: ShardId,
     target: ShardId,
     bytes: u64,
-) -> Result<(), PlanRefusal> {
+) -> Result<(), PlanBlocker> {
     let mut layout = Layout::new(view);
     layout.settle();
     let Some(target) = layout.place_of(target) else { return Ok(()) };

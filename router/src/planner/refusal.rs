@@ -8,7 +8,7 @@ use thiserror::Error;
 /// Why a change is blocked or rejected.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
-pub enum PlanRefusal {
+pub enum PlanBlocker {
     #[error("node {node} does not exist")]
     UnknownNode { node: NodeId },
     #[error(
@@ -49,18 +49,20 @@ pub enum PlanRefusal {
     NodeAlive { node: NodeId },
     /// The state of the node's replicas is needed, but the node does not respond.
     #[error("node {node} is unresponsive; start it, or declare it lost as well")]
-    NodeSilent { node: NodeId },
+    NodeUnresponsive { node: NodeId },
     #[error("shard {shard} still has a quorum")]
     MajorityAlive { shard: ShardId },
     #[error("shard {shard} has no surviving replica; restore a backup into a new cluster")]
     ShardLost { shard: ShardId },
-    #[error("node {node} has a more up-to-date log of shard {shard}; run the recovery on that node")]
-    OtherKnowsMore { shard: ShardId, node: NodeId },
+    #[error(
+        "node {node} has a more up-to-date log of shard {shard}; run the recovery on that node"
+    )]
+    OtherReplicaAhead { shard: ShardId, node: NodeId },
     #[error(
         "no node can take another replica of shard {shard}: {nodes} nodes are eligible, and {full} of them have too \
          little free disk space"
     )]
-    NoPlace { shard: ShardId, nodes: usize, full: usize },
+    NoEligibleNode { shard: ShardId, nodes: usize, full: usize },
     #[error(
         "node {node} of shard {shard} cannot take replicas now: it is unresponsive, recently started, or draining"
     )]
@@ -72,56 +74,56 @@ pub enum PlanRefusal {
         "{silent} nodes are unresponsive, but at most {max} are replaced automatically; decommission those that are \
          permanently lost"
     )]
-    ManySilentNodes { silent: usize, max: usize },
+    ManyUnresponsiveNodes { silent: usize, max: usize },
     /// A whole zone is unresponsive, so a network partition is the likelier cause.
     #[error(
         "all nodes of zone {zone:?} are unresponsive, and a whole zone is not replaced automatically; decommission \
          those that are permanently lost"
     )]
-    SilentZone { zone: String },
+    UnresponsiveZone { zone: String },
 }
 
-impl PlanRefusal {
+impl PlanBlocker {
     /// The stable, machine-readable name of the reason.
     pub fn name(&self) -> &'static str {
         match self {
-            PlanRefusal::UnknownNode { .. } => "UNKNOWN_NODE",
-            PlanRefusal::RemoteRequest => "REMOTE_REQUEST",
-            PlanRefusal::NodeRemoved { .. } => "NODE_REMOVED",
-            PlanRefusal::LastNode => "LAST_NODE",
-            PlanRefusal::TooFewNodes { .. } => "TOO_FEW_NODES",
-            PlanRefusal::BadFactor { .. } => "BAD_FACTOR",
-            PlanRefusal::FixedThreshold { .. } => "FIXED_THRESHOLD",
-            PlanRefusal::TooFewSigners { .. } => "TOO_FEW_SIGNERS",
-            PlanRefusal::UnknownShard { .. } => "UNKNOWN_SHARD",
-            PlanRefusal::ShardChanging { .. } => "SHARD_CHANGING",
-            PlanRefusal::NoMajority { .. } => "NO_MAJORITY",
-            PlanRefusal::NodeAlive { .. } => "NODE_ALIVE",
-            PlanRefusal::NodeSilent { .. } => "NODE_SILENT",
-            PlanRefusal::MajorityAlive { .. } => "MAJORITY_ALIVE",
-            PlanRefusal::ShardLost { .. } => "SHARD_LOST",
-            PlanRefusal::OtherKnowsMore { .. } => "OTHER_KNOWS_MORE",
-            PlanRefusal::NoPlace { .. } => "NO_PLACE",
-            PlanRefusal::NodeUnavailable { .. } => "NODE_UNAVAILABLE",
-            PlanRefusal::NodeFull { .. } => "NODE_FULL",
-            PlanRefusal::ManySilentNodes { .. } => "MANY_SILENT_NODES",
-            PlanRefusal::SilentZone { .. } => "SILENT_ZONE",
+            PlanBlocker::UnknownNode { .. } => "UNKNOWN_NODE",
+            PlanBlocker::RemoteRequest => "REMOTE_REQUEST",
+            PlanBlocker::NodeRemoved { .. } => "NODE_REMOVED",
+            PlanBlocker::LastNode => "LAST_NODE",
+            PlanBlocker::TooFewNodes { .. } => "TOO_FEW_NODES",
+            PlanBlocker::BadFactor { .. } => "BAD_FACTOR",
+            PlanBlocker::FixedThreshold { .. } => "FIXED_THRESHOLD",
+            PlanBlocker::TooFewSigners { .. } => "TOO_FEW_SIGNERS",
+            PlanBlocker::UnknownShard { .. } => "UNKNOWN_SHARD",
+            PlanBlocker::ShardChanging { .. } => "SHARD_CHANGING",
+            PlanBlocker::NoMajority { .. } => "NO_MAJORITY",
+            PlanBlocker::NodeAlive { .. } => "NODE_ALIVE",
+            PlanBlocker::NodeUnresponsive { .. } => "NODE_SILENT",
+            PlanBlocker::MajorityAlive { .. } => "MAJORITY_ALIVE",
+            PlanBlocker::ShardLost { .. } => "SHARD_LOST",
+            PlanBlocker::OtherReplicaAhead { .. } => "OTHER_KNOWS_MORE",
+            PlanBlocker::NoEligibleNode { .. } => "NO_PLACE",
+            PlanBlocker::NodeUnavailable { .. } => "NODE_UNAVAILABLE",
+            PlanBlocker::NodeFull { .. } => "NODE_FULL",
+            PlanBlocker::ManyUnresponsiveNodes { .. } => "MANY_SILENT_NODES",
+            PlanBlocker::UnresponsiveZone { .. } => "SILENT_ZONE",
         }
     }
 
     /// The affected shard, if any.
     pub fn shard(&self) -> Option<ShardId> {
         match self {
-            PlanRefusal::FixedThreshold { shard, .. }
-            | PlanRefusal::UnknownShard { shard }
-            | PlanRefusal::ShardChanging { shard }
-            | PlanRefusal::NoMajority { shard, .. }
-            | PlanRefusal::MajorityAlive { shard }
-            | PlanRefusal::ShardLost { shard }
-            | PlanRefusal::OtherKnowsMore { shard, .. }
-            | PlanRefusal::NoPlace { shard, .. }
-            | PlanRefusal::NodeUnavailable { shard, .. }
-            | PlanRefusal::NodeFull { shard, .. } => Some(*shard),
+            PlanBlocker::FixedThreshold { shard, .. }
+            | PlanBlocker::UnknownShard { shard }
+            | PlanBlocker::ShardChanging { shard }
+            | PlanBlocker::NoMajority { shard, .. }
+            | PlanBlocker::MajorityAlive { shard }
+            | PlanBlocker::ShardLost { shard }
+            | PlanBlocker::OtherReplicaAhead { shard, .. }
+            | PlanBlocker::NoEligibleNode { shard, .. }
+            | PlanBlocker::NodeUnavailable { shard, .. }
+            | PlanBlocker::NodeFull { shard, .. } => Some(*shard),
             _ => None,
         }
     }
@@ -129,13 +131,13 @@ impl PlanRefusal {
     /// The affected node, if any.
     pub fn node(&self) -> Option<NodeId> {
         match self {
-            PlanRefusal::UnknownNode { node }
-            | PlanRefusal::NodeRemoved { node }
-            | PlanRefusal::NodeAlive { node }
-            | PlanRefusal::NodeSilent { node }
-            | PlanRefusal::OtherKnowsMore { node, .. }
-            | PlanRefusal::NodeUnavailable { node, .. }
-            | PlanRefusal::NodeFull { node, .. } => Some(*node),
+            PlanBlocker::UnknownNode { node }
+            | PlanBlocker::NodeRemoved { node }
+            | PlanBlocker::NodeAlive { node }
+            | PlanBlocker::NodeUnresponsive { node }
+            | PlanBlocker::OtherReplicaAhead { node, .. }
+            | PlanBlocker::NodeUnavailable { node, .. }
+            | PlanBlocker::NodeFull { node, .. } => Some(*node),
             _ => None,
         }
     }

@@ -10,7 +10,7 @@ use ledger_types::ShardId;
 use super::draft::Draft;
 use super::layout::{Measure, ShardLayout, VoterLayout, odd_up_to};
 use super::receivers::Urgency;
-use super::{PlanReason, PlanRefusal};
+use super::{PlanBlocker, PlanReason};
 
 impl Draft<'_> {
     /// Runs all repair stages in order.
@@ -67,7 +67,7 @@ impl Draft<'_> {
         let rest = self.layout.shards[shard].voters.len() - lost.len();
         let is_to_leave = |node: &usize| self.layout.nodes[*node].state == NodeState::Draining;
         if rest < before && !lost.iter().all(is_to_leave) {
-            self.note(self.layout.no_place(shard));
+            self.note(self.layout.no_eligible_node(shard));
             return;
         }
         if rest > before && odd_up_to(rest) < rest {
@@ -103,7 +103,7 @@ impl Draft<'_> {
             if count >= least {
                 continue;
             }
-            let places = self.find_places(shard, &[], least - count, Urgency::Immediate);
+            let places = self.find_target_nodes(shard, &[], least - count, Urgency::Immediate);
             let reachable = odd_up_to(count + places.len());
             if reachable > count {
                 self.change(shard, &places[..reachable - count], &[], PlanReason::FewVoters);
@@ -186,9 +186,9 @@ impl Draft<'_> {
             self.replace(shard, &leaving, PlanReason::Drain);
         } else if let Threshold::Fixed(threshold) = self.layout.threshold {
             let (shard, threshold) = (ShardId::SYSTEM, usize::from(threshold));
-            self.note(PlanRefusal::FixedThreshold { shard, voters: 2, threshold });
+            self.note(PlanBlocker::FixedThreshold { shard, voters: 2, threshold });
         } else {
-            let places = self.find_places(shard, &[], 1, Urgency::Patient);
+            let places = self.find_target_nodes(shard, &[], 1, Urgency::Patient);
             if !places.is_empty() {
                 self.change(shard, &places, &[], PlanReason::Drain);
             }

@@ -15,7 +15,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 /// How often each node reports.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// A node counts as unresponsive after this long without a report, which is three report intervals.
-pub const QUIET_AFTER: Duration = Duration::from_secs(15);
+pub const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of vaults in the report of a shard.
 pub const BUSIEST_VAULTS_MAX: usize = 10;
 /// Upper bounds for reported values, so that no report can overflow a sum.
@@ -148,7 +148,7 @@ impl ReportTable {
         for load in std::mem::take(&mut report.led) {
             self.receive_load(now, node, load);
         }
-        let is_pause = |since: Duration| now.saturating_sub(since) > QUIET_AFTER;
+        let is_pause = |since: Duration| now.saturating_sub(since) > REPORT_TIMEOUT;
         let steady_since = match self.nodes.get(&node) {
             Some(record) if !is_pause(record.heard_at) => record.steady_since,
             // Nodes that were up all along become steady together, regardless of the order of their first reports to a
@@ -175,7 +175,7 @@ impl ReportTable {
         self.followed.remove(&(load.shard, node));
         let before = self.leaders.get(&load.shard);
         let other = before.filter(|before| {
-            before.node != node && now.saturating_sub(before.heard_at) <= QUIET_AFTER
+            before.node != node && now.saturating_sub(before.heard_at) <= REPORT_TIMEOUT
         });
         // Any node can claim a high term, so rank claims by their number of followers first.
         let rank = |leader, term| (self.followers(now, load.shard, leader), term);
@@ -191,7 +191,7 @@ impl ReportTable {
     fn followers(&self, now: Duration, shard: ShardId, leader: NodeId) -> usize {
         let voters = self.followed.range((shard, NodeId(0))..=(shard, NodeId(u64::MAX)));
         let follows = |voter: NodeId, (followed, at): (NodeId, Duration)| {
-            followed == leader && voter != leader && now.saturating_sub(at) <= QUIET_AFTER
+            followed == leader && voter != leader && now.saturating_sub(at) <= REPORT_TIMEOUT
         };
         voters.filter(|((_, voter), said)| follows(*voter, **said)).count()
     }
@@ -230,14 +230,14 @@ impl ReportTable {
 
     /// How long a node has reported without a gap; zero if it is unresponsive now.
     pub fn steady_for(&self, now: Duration, node: NodeId) -> Duration {
-        let record = self.nodes.get(&node).filter(|_| self.silence(now, node) <= QUIET_AFTER);
+        let record = self.nodes.get(&node).filter(|_| self.silence(now, node) <= REPORT_TIMEOUT);
         record.map_or(Duration::ZERO, |record| now.saturating_sub(record.steady_since))
     }
 
     /// The node that recently reported leading the shard, and how long it has led.
     pub fn leader(&self, now: Duration, shard: ShardId) -> Option<(NodeId, Duration)> {
         let record = self.leaders.get(&shard)?;
-        let is_fresh = now.saturating_sub(record.heard_at) <= QUIET_AFTER;
+        let is_fresh = now.saturating_sub(record.heard_at) <= REPORT_TIMEOUT;
         is_fresh.then(|| (record.node, now.saturating_sub(record.since)))
     }
 

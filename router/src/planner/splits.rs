@@ -113,7 +113,7 @@ fn is_quiet(shard: &ShardLayout) -> bool {
     shard.id != ShardId::SYSTEM
         && !shard.is_changing
         && !shard.is_pinned
-        && shard.is_rested
-        && shard.is_leader_rested
+        && shard.is_cooled_down
+        && shard.is_leader_cooled_down
         && shard.voters.iter().all(|voter| voter.is_alive)
 }

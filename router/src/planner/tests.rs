@@ -157,8 +157,8 @@ impl Cluster {
         let nodes: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         while self.now < end {
             // Nothing changes in between, so a report without loads is enough.
-            let is_short = self.now > begin && self.now + QUIET_AFTER < end;
-            self.now = (self.now + QUIET_AFTER).min(end);
+            let is_short = self.now > begin && self.now + REPORT_TIMEOUT < end;
+            self.now = (self.now + REPORT_TIMEOUT).min(end);
             for node in nodes.iter().filter(|node| !self.down.contains(node)) {
                 let report = if is_short { self.short_report(*node) } else { self.report(*node) };
                 self.reports.receive(self.now, report);

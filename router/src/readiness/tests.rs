@@ -130,7 +130,7 @@ fn readiness_times_out_for_missing_replica() {
     assert_eq!(cluster.report(patience), (2, false), "it is reported, and not waited for");
     // Each received byte restarts the timeout, but only up to a limit if no replica completes.
     let mut now = patience;
-    while now < patience * u64::from(PATIENCE_WITH_PROGRESS) {
+    while now < patience * u64::from(TIMEOUT_FACTOR_WITH_PROGRESS) {
         cluster.snapshot_bytes += 1;
         assert_eq!(cluster.report(now), (2, true), "after {now} s");
         now += patience / 2;

@@ -90,7 +90,10 @@ impl Applier {
         view: &dyn StateView,
         output: &mut ApplyOutput,
     ) -> Result<(), ApplyFault> {
-        assert!(!self.is_ahead, "the previous batch must be written before the next one is applied");
+        assert!(
+            !self.is_ahead,
+            "the previous batch must be written before the next one is applied"
+        );
         self.is_ahead = true;
         let mut work = Work::new();
         let mut plans = Vec::with_capacity(committed.len());
@@ -103,12 +106,12 @@ impl Applier {
             plans.push((*shard, entries?));
         }
         if let Err(fault) = load_rows(&mut work, view) {
-            if !leave_out_answered(&plans, &mut work, view)? {
+            if !skip_moved_vaults(&plans, &mut work, view)? {
                 return Err(fault);
             }
             load_rows(&mut work, view)?;
         }
-        for (shard, row) in share_out(&mut self.shards, plans, &mut work, view)? {
+        for (shard, row) in distribute_commands(&mut self.shards, plans, &mut work, view)? {
             let (family, key) = (Family::Vaults, shard_row_key(shard));
             output.rows.push(RowWrite { family, key, value: Some(row) });
         }
@@ -118,7 +121,7 @@ impl Applier {
             }
         }
         self.run_all(work, view, runner, output)?;
-        self.cache.flush_for_room(self.config.history_blocks, view, &mut output.rows)?;
+        self.cache.flush_for_eviction(self.config.history_blocks, view, &mut output.rows)?;
         Ok(())
     }
 
@@ -148,7 +151,7 @@ impl Applier {
             let (work, outcome) = &mut *slot;
             *outcome = run_vault(&config, work, view);
         };
-        match slots.len() > 1 && commands >= COMMANDS_TO_SHARE_MIN {
+        match slots.len() > 1 && commands >= PARALLEL_COMMANDS_MIN {
             true => runner.run(slots.len(), &job),
             false => SerialRunner.run(slots.len(), &job),
         }
@@ -218,7 +221,7 @@ impl JobRunner for SerialRunner {
 }
 
 /// Commands in a batch below which its vaults are applied sequentially: parallel jobs would cost more than they save.
-const COMMANDS_TO_SHARE_MIN: usize = 32;
+const PARALLEL_COMMANDS_MIN: usize = 32;
 
 /// A decoded entry: its commands by vault.
 struct PlannedEntry {
@@ -269,7 +272,7 @@ impl VaultWork {
 type Work = BTreeMap<VaultRef, VaultWork>;
 
 /// Distributes the entries' commands to their vaults and updates the shards' rows. Returns the encoded rows.
-fn share_out(
+fn distribute_commands(
     shards: &mut BTreeMap<ShardId, ShardRow>,
     plans: Vec<(ShardId, Vec<PlannedEntry>)>,
     work: &mut Work,
@@ -416,13 +419,16 @@ fn load_rows(work: &mut Work, view: &dyn StateView) -> Result<(), ApplyFault> {
         batch.slots.fill(&mut latest)?;
         batch.sessions.fill(&mut sessions)?;
     }
-    assert!(latest.next().is_none() && sessions.next().is_none(), "multi-get must return one value per key");
+    assert!(
+        latest.next().is_none() && sessions.next().is_none(),
+        "multi-get must return one value per key"
+    );
     Ok(())
 }
 
 /// Skips loading vaults whose commands are all decided by the shard's ownership table. These vaults have moved to
 /// another shard, so corruption in them must not stop this one. Returns false if there are none.
-fn leave_out_answered(
+fn skip_moved_vaults(
     plans: &[(ShardId, Vec<PlannedEntry>)],
     work: &mut Work,
     view: &dyn StateView,
@@ -430,7 +436,7 @@ fn leave_out_answered(
     let mut stays: BTreeMap<VaultRef, bool> = BTreeMap::new();
     for (shard, entries) in plans {
         for (vault, commands) in entries.iter().flat_map(|entry| &entry.parts) {
-            let answers = answers_by_table(*shard, *vault, commands, view)?;
+            let answers = results_from_ownership_table(*shard, *vault, commands, view)?;
             *stays.entry(*vault).or_default() |= answers.is_none();
         }
     }
@@ -442,16 +448,16 @@ fn leave_out_answered(
 }
 
 /// Returns the results of the commands if the shard's ownership table decides them all without reading the vault.
-fn answers_by_table(
+fn results_from_ownership_table(
     shard: ShardId,
     vault: VaultRef,
     commands: &[PlannedCommand],
     view: &dyn StateView,
 ) -> Result<Option<Vec<CommandResult>>, ReadFault> {
-    let Some(line) = VaultBatch::new(vault).stored_line(shard, view)? else { return Ok(None) };
+    let Some(line) = VaultBatch::new(vault).stored_owned_row(shard, view)? else { return Ok(None) };
     let answer = |PlannedCommand { command, owner_epoch, .. }: &PlannedCommand| {
         let is_possible = command.scope().includes(shard, vault);
-        is_possible.then(|| command.answer_by_line(line, *owner_epoch)).flatten()
+        is_possible.then(|| command.result_from_ownership(line, *owner_epoch)).flatten()
     };
     Ok(commands.iter().map(answer).collect())
 }
@@ -479,8 +485,12 @@ impl PartRun<'_> {
             match LoadedVault::load(batch.vault(), self.view) {
                 Ok(state) => batch.set_state(state),
                 Err(fault) => {
-                    let results =
-                        answers_by_table(self.shard, batch.vault(), &commands, self.view)?;
+                    let results = results_from_ownership_table(
+                        self.shard,
+                        batch.vault(),
+                        &commands,
+                        self.view,
+                    )?;
                     for (command, result) in commands.iter().zip(results.ok_or(fault)?) {
                         let (shard, position) = (self.shard, command.position);
                         output.replies.push(CommandReply { shard, index, position, result });
@@ -558,7 +568,7 @@ impl PartRun<'_> {
                 None => Ok((!scope.missing).then_some(CommandResult::UnknownVault)),
             };
         };
-        if let Some(refusal) = command.command.answer_by_line(line, command.owner_epoch) {
+        if let Some(refusal) = command.command.result_from_ownership(line, command.owner_epoch) {
             return Ok(Some(refusal));
         }
         match row {

@@ -126,10 +126,14 @@ impl ShardHead {
         let corrupt = |detail: String| Err(ShardRowsError::Corrupt { shard, detail });
         if applied < local.truncated_index || applied > *last_index {
             let first = self.first_index();
-            return corrupt(format!("applied index {applied} is outside the log range {first}..={last_index}"));
+            return corrupt(format!(
+                "applied index {applied} is outside the log range {first}..={last_index}"
+            ));
         }
         if commit > *last_index {
-            return corrupt(format!("commit index {commit} is beyond the last log index {last_index}"));
+            return corrupt(format!(
+                "commit index {commit} is beyond the last log index {last_index}"
+            ));
         }
         let replica_id = local.replica_id;
         let is_here = |one: &Replica| one.replica_id == replica_id && one.node == node;

@@ -329,7 +329,10 @@ mod tests {
         assert!(is_guess(&mut clock, 1_000));
         note(&mut clock, &[YEARS_MS, 0], 2, 1_100);
         assert!(!is_guess(&mut clock, 1_100), "one of three is right");
-        assert!(reported(&mut clock, 1_100, YEARS_MS).0 <= 5, "the time is not later than the correct clock's");
+        assert!(
+            reported(&mut clock, 1_100, YEARS_MS).0 <= 5,
+            "the time is not later than the correct clock's"
+        );
         note(&mut clock, &[YEARS_MS, 0, 0, 0], 2, 1_200);
         assert!(is_true(&mut clock, 1_200, YEARS_MS));
         let later = 1_201 + KNOWN_MS;

@@ -43,7 +43,7 @@ use crate::rows::{OwnedRow, OwnedState};
 use crate::view::StateView;
 
 pub use result::{
-    BlockRule, CommandResult, CommittedWrite, RestoreProgress, RestoreRefusal, WriteResult,
+    BlockRule, CommandResult, CommittedWrite, RestoreProgress, RestoreRejection, WriteResult,
 };
 pub use write::WriteCommand;
 
@@ -81,7 +81,7 @@ pub(crate) trait ReplicatedCommand: Sized {
 
     /// Returns the result if the shard's ownership table decides it, in which case nothing may change. Most commands
     /// are rejected once the vault has moved to another shard or back from one.
-    fn answer_by_line(
+    fn result_from_ownership(
         _command: &Self::Prepared,
         line: OwnedRow,
         owner_epoch: OwnerEpoch,
@@ -239,14 +239,14 @@ macro_rules! command_table {
             }
 
             /// Returns the result if the shard's ownership table decides it.
-            pub(crate) fn answer_by_line(
+            pub(crate) fn result_from_ownership(
                 &self,
                 line: OwnedRow,
                 owner_epoch: OwnerEpoch,
             ) -> Option<CommandResult> {
                 match self {
                     $(PreparedCommand::$kind(command) => {
-                        <$command>::answer_by_line(command, line, owner_epoch)
+                        <$command>::result_from_ownership(command, line, owner_epoch)
                     })+
                 }
             }

@@ -18,14 +18,14 @@ pub enum DiskRoom {
 
 /// Thresholds of free space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct RoomLimits {
+pub struct FreeSpaceLimits {
     /// Below this many free bytes the disk is [`DiskRoom::Low`].
     pub low_bytes: u64,
     /// Below this many free bytes the disk is [`DiskRoom::Full`].
     pub full_bytes: u64,
 }
 
-impl RoomLimits {
+impl FreeSpaceLimits {
     /// Classifies a disk with `free_bytes` free, given its previous state `before`. To avoid flapping, the state
     /// improves only once free space exceeds the threshold by an eighth.
     pub fn room(self, before: DiskRoom, free_bytes: u64) -> DiskRoom {
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn free_space_state_improves_only_with_margin() {
         use DiskRoom::{Ample, Full, Low};
-        let limits = RoomLimits { low_bytes: 800, full_bytes: 80 };
+        let limits = FreeSpaceLimits { low_bytes: 800, full_bytes: 80 };
         let mut room = Ample;
         let mut seen = Vec::new();
         for free in [1_000, 800, 799, 850, 899, 900, 79, 85, 89, 90, 900] {
@@ -125,7 +125,7 @@ mod tests {
             seen.push(room);
         }
         assert_eq!(seen, [Ample, Ample, Low, Low, Low, Ample, Full, Full, Full, Low, Ample]);
-        assert_eq!(RoomLimits::default().room(Full, 0), Ample, "no limits");
+        assert_eq!(FreeSpaceLimits::default().room(Full, 0), Ample, "no limits");
     }
 
     /// Compares every quarter of a second for `seconds`; returns for how many of them the disk was slow.

@@ -199,7 +199,10 @@ impl EntryBuilder {
     /// Sets the feature level of the entry, and whether a majority of clocks agrees on its time. The defaults are the
     /// newest level and true.
     pub fn under(mut self, level: u16, is_time_agreed: bool) -> EntryBuilder {
-        assert!((1..FLAG_TIME_NOT_AGREED).contains(&level), "the feature level must fit in one byte");
+        assert!(
+            (1..FLAG_TIME_NOT_AGREED).contains(&level),
+            "the feature level must fit in one byte"
+        );
         // Builds that only know earlier levels do not know the flag either.
         let has_flag = level >= TIME_LEVEL && !is_time_agreed;
         let flag = if has_flag { FLAG_TIME_NOT_AGREED } else { 0 };
@@ -291,7 +294,7 @@ pub(crate) struct Rules {
     /// Deleting an expired entity is reported as expired instead of not found.
     pub reports_expired: bool,
     /// The time of a vault that ran ahead is corrected.
-    brings_time_back: bool,
+    corrects_time: bool,
     /// The entry's time is an estimate, so it does not advance vault time.
     stands_still: bool,
 }
@@ -302,7 +305,7 @@ impl Rules {
         Rules {
             ages_by_blocks: is_new,
             reports_expired: is_new,
-            brings_time_back: is_new && entry.is_time_agreed,
+            corrects_time: is_new && entry.is_time_agreed,
             stands_still: entry.is_time_guess,
         }
     }
@@ -317,7 +320,7 @@ impl Rules {
     /// Returns the time from which a deleted vault's retention period counts. An estimated time is used too, because
     /// the vault's last block may be so old that its data would be purged immediately.
     pub(crate) fn end_time_ns(self, entry_ns: u64, last_ns: u64) -> u64 {
-        if self.brings_time_back && BlockHeader::is_ahead(last_ns, entry_ns) {
+        if self.corrects_time && BlockHeader::is_ahead(last_ns, entry_ns) {
             entry_ns
         } else {
             entry_ns.max(last_ns)
@@ -382,10 +385,8 @@ impl PromiseRow {
     /// Decodes the row's value. Fails on an unknown version or a wrong length.
     pub fn decode(value: &[u8]) -> Result<PromiseRow, DecodeError> {
         let mut reader = Reader::versioned(value, ROW_VERSION, "promise row version")?;
-        let row = PromiseRow {
-            term: reader.u64("promised term")?,
-            lost_term: reader.u64("lost term")?,
-        };
+        let row =
+            PromiseRow { term: reader.u64("promised term")?, lost_term: reader.u64("lost term")? };
         reader.finish()?;
         Ok(row)
     }

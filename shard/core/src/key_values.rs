@@ -25,7 +25,7 @@ fn key_value_lengths(header: &[u8; KEY_VALUE_HEADER_LEN]) -> Option<(usize, usiz
 
 /// The position of a record in a buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct KeyValuePlace {
+pub struct KeyValueOffsets {
     /// Offset of its key.
     pub key_at: usize,
     /// Offset of its value, where the key ends.
@@ -35,13 +35,13 @@ pub struct KeyValuePlace {
 }
 
 /// The position of the record at offset `at`; `None` if the record is incomplete.
-pub fn key_value_at(bytes: &[u8], at: usize) -> Option<KeyValuePlace> {
+pub fn key_value_at(bytes: &[u8], at: usize) -> Option<KeyValueOffsets> {
     let header = bytes.get(at..).and_then(|rest| rest.first_chunk())?;
     let (key_len, value_len) = key_value_lengths(header)?;
     let key_at = at + KEY_VALUE_HEADER_LEN;
     let value_at = key_at + key_len;
     let end = value_at + value_len;
-    (end <= bytes.len()).then_some(KeyValuePlace { key_at, value_at, end })
+    (end <= bytes.len()).then_some(KeyValueOffsets { key_at, value_at, end })
 }
 
 /// A record's key and value.
@@ -175,7 +175,7 @@ mod tests {
         let bytes = [&[9][..], &record(b"key", b"v")].concat();
         assert_eq!(
             key_value_at(&bytes, 1),
-            Some(KeyValuePlace { key_at: 7, value_at: 10, end: 11 })
+            Some(KeyValueOffsets { key_at: 7, value_at: 10, end: 11 })
         );
         assert_eq!(key_value_at(&bytes[..10], 1), None);
         assert_eq!(key_value_at(&bytes, 12), None, "behind the end");

@@ -4,9 +4,9 @@
 //! may lead, and supplies the time.
 
 /// Initial backoff between transfer attempts, in milliseconds. Doubles with each attempt.
-const ATTEMPT_PAUSE_MIN_MS: u64 = 1_000;
+const TRANSFER_BACKOFF_MIN_MS: u64 = 1_000;
 /// Maximum backoff. If no node is better than the others, leadership must not keep moving around rapidly.
-const ATTEMPT_PAUSE_MAX_MS: u64 = 30_000;
+const TRANSFER_BACKOFF_MAX_MS: u64 = 30_000;
 
 /// Backoff state of a node's attempts to transfer its leadership.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl LeadershipTransfers {
             self.next = None;
             return None;
         }
-        let first = Attempt { number: 0, due_ms: now_ms, pause_ms: ATTEMPT_PAUSE_MIN_MS };
+        let first = Attempt { number: 0, due_ms: now_ms, pause_ms: TRANSFER_BACKOFF_MIN_MS };
         let Attempt { number, due_ms, pause_ms } = *self.next.get_or_insert(first);
         if now_ms < due_ms {
             return None;
@@ -38,7 +38,7 @@ impl LeadershipTransfers {
         self.next = Some(Attempt {
             number: number + 1,
             due_ms: now_ms + pause_ms,
-            pause_ms: (pause_ms * 2).min(ATTEMPT_PAUSE_MAX_MS),
+            pause_ms: (pause_ms * 2).min(TRANSFER_BACKOFF_MAX_MS),
         });
         Some(number)
     }

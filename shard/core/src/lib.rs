@@ -34,4 +34,4 @@ pub mod view;
 
 pub use core_config::CoreConfig;
 pub use node_core::NodeCore;
-pub use replica::{brings_data, message_checksum};
+pub use replica::{carries_log_data, message_checksum};

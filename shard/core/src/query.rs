@@ -329,7 +329,9 @@ impl<'a> Values<'a> {
             self.read_from_body(state_key, record)?
         };
         if hash::plain(&value) != record.value_hash {
-            return Err(ReadFault::Corrupt { what: "historical value does not match the hash in its record" });
+            return Err(ReadFault::Corrupt {
+                what: "historical value does not match the hash in its record",
+            });
         }
         Ok(value)
     }

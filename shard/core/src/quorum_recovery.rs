@@ -158,7 +158,11 @@ mod tests {
         let deleted = VaultRow { status: VaultStatus::Deleted, ..row.clone() };
         assert_eq!(recovery.vault_row(&deleted), None);
         let released = VaultRow { is_released: true, ..row.clone() };
-        assert_eq!(recovery.vault_row(&released), None, "a released vault is frozen until it is adopted");
+        assert_eq!(
+            recovery.vault_row(&released),
+            None,
+            "a released vault is frozen until it is adopted"
+        );
         // A restore in progress continues in the next epoch.
         let restoring = VaultRow { status: VaultStatus::Restoring, ..row.clone() };
         let next = VaultRow { log_epoch: 9, ..restoring.clone() };

@@ -44,13 +44,13 @@ use crate::refused_message::RefusedMessage;
 use closing::Closing;
 use damage::Damage;
 use intake::{Pace, Proposal};
-pub use intake::{brings_data, message_checksum};
-use introductions::LeaderIntroductions;
+pub use intake::{carries_log_data, message_checksum};
+use introductions::LeaderVerification;
 use leader_suspicion::LeaderSuspicion;
 use lease::LeaseState;
 use members::ConfDurability;
 use offers::Offers;
-use preference_rest::PreferenceRest;
+use preference_rest::TransferBackoff;
 use quiescence::Quiescence;
 pub(crate) use quiescence::WakePriority;
 use reads::{ReadRound, WaitingRead};
@@ -86,7 +86,7 @@ pub(crate) struct RaftReplica {
     members_epoch: u64,
     /// Nodes of the senders that are not in this replica's table.
     unknown_peers: BTreeMap<u64, NodeId>,
-    introductions: LeaderIntroductions,
+    introductions: LeaderVerification,
     doubt: LeaderSuspicion,
     raw: RawNode<LogStorage>,
     config: CoreConfig,
@@ -97,7 +97,7 @@ pub(crate) struct RaftReplica {
     preferred_leader: Option<ReplicaId>,
     /// This replica's node should not lead.
     is_ineligible: bool,
-    preference_rest: PreferenceRest,
+    preference_rest: TransferBackoff,
     quiescence: Quiescence,
     queue: VecDeque<Proposal>,
     pending: VecDeque<PendingEntry>,
@@ -126,7 +126,7 @@ pub(crate) struct RaftReplica {
     /// Set if the replica is shutting down, which it does once no I/O is outstanding.
     closing: Option<Closing>,
     /// Number of outstanding log writes, snapshot installations and fetches.
-    open_answers: u64,
+    outstanding_io: u64,
     /// The leader's log is truncated up to this index.
     leader_log_floor: u64,
     /// The highest commit index that a leader reported; `None` until one has since the start.
@@ -189,7 +189,7 @@ impl RaftReplica {
             return;
         }
         if message.payload.first() == Some(&introductions::WORD) {
-            return self.take_word(from, message, effects);
+            return self.step_non_raft_message(from, message, effects);
         }
         let mut decoded = match self.admit((from, now), message) {
             Ok(Some(decoded)) => decoded,
@@ -206,12 +206,16 @@ impl RaftReplica {
         match decoded.get_msg_type() {
             // A corrupt replica would transfer leadership back immediately. A new leader that is leaving its shard
             // would then retry the transfer each time, before it learns of the corruption.
-            MessageType::MsgTimeoutNow if self.damage.is_some() || self.is_mute() => return,
-            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote if self.is_mute() => {
+            MessageType::MsgTimeoutNow if self.damage.is_some() || self.is_voting_suspended() => {
+                return;
+            }
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
+                if self.is_voting_suspended() =>
+            {
                 return;
             }
             _ if self.is_vote_embargoed(&decoded, now.monotonic_ms) => return,
-            MessageType::MsgHeartbeatResponse => self.hear_of_damage(&decoded),
+            MessageType::MsgHeartbeatResponse => self.handle_corruption_report(&decoded),
             MessageType::MsgSnapshot if decoded.request_snapshot != 0 => {
                 return self.repair_offered(decoded, effects);
             }
@@ -249,7 +253,7 @@ impl RaftReplica {
     /// Everything up to this Ready is durable: its messages may be sent.
     pub(crate) fn persisted(&mut self, ready: u64, effects: &mut Effects) {
         assert!(ready <= self.handed_out, "only a Ready that was handed out can become durable");
-        self.open_answers = self.open_answers.saturating_sub(1);
+        self.outstanding_io = self.outstanding_io.saturating_sub(1);
         // raft keeps the last index and term of each Ready by its number, so that a Ready whose entries were
         // overwritten in the meantime marks none of the newer ones durable (I5).
         // Readys that needed no sync and only waited behind this one are released with it.
@@ -266,7 +270,10 @@ impl RaftReplica {
     /// The state machine's rows up to this index are written.
     pub(crate) fn applied(&mut self, index: u64) {
         // Only the driver advances raft's applied index, and only forward (trap 6).
-        assert!(index >= self.applied && index <= self.apply_sent, "the applied index must be monotonic and not beyond the entries sent to apply");
+        assert!(
+            index >= self.applied && index <= self.apply_sent,
+            "the applied index must be monotonic and not beyond the entries sent to apply"
+        );
         self.applied = index;
         // If the state machine is stopped, raft-rs and the cache have already advanced past this index.
         if !self.is_machine_stopped() {
@@ -404,7 +411,7 @@ impl RaftReplica {
         } else if hard_state.is_some() || has_entries {
             // Both in one effect, and so in one batch (I7).
             let shard = self.shard;
-            self.open_answers += 1;
+            self.outstanding_io += 1;
             effects.persist.push(Persist {
                 shard,
                 ready: number,
@@ -453,7 +460,7 @@ impl RaftReplica {
         let has_changes = entries.iter().any(|entry| entry.kind != EntryKind::Normal);
         let mut committed = CommittedEntries { shard: self.shard, entries, members: Vec::new() };
         if has_changes {
-            self.take_members_over(&mut committed);
+            self.apply_conf_changes(&mut committed);
         }
         match is_stopped {
             true => self.pass_over(),
@@ -469,7 +476,7 @@ impl RaftReplica {
         }
         self.is_status_due = false;
         if view != self.reported {
-            self.leave_view(view, effects);
+            self.handle_leader_change(view, effects);
         }
         effects.changed.push(self.status());
     }
@@ -545,10 +552,16 @@ impl RaftReplica {
     /// one would send or persist false data. Invalid messages and rows instead produce errors where they are read.
     fn check_invariants(&self) {
         let log = &self.raw.raft.raft_log;
-        assert!(self.applied <= self.apply_sent, "the applied index must not exceed the entries sent to apply");
+        assert!(
+            self.applied <= self.apply_sent,
+            "the applied index must not exceed the entries sent to apply"
+        );
         assert!(self.apply_sent <= log.committed, "only committed entries are sent to apply");
         assert!(log.committed <= log.last_index(), "the commit index is in the log");
-        assert!(log.last_term() <= self.raw.raft.term, "no entry may have a term above the current term");
+        assert!(
+            log.last_term() <= self.raw.raft.term,
+            "no entry may have a term above the current term"
+        );
         // A snapshot is sent to apply before it is durable, and the log begins after it.
         let is_installing = self.is_installing();
         let is_durable = is_installing || self.apply_sent <= log.persisted;

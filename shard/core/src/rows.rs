@@ -383,7 +383,7 @@ impl SessionRow {
 /// How a client's transactions are deduplicated. A client must keep to the mode that it used first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum SequenceContract {
+pub enum DedupMode {
     /// Sequence mode: the client numbers its transactions without gaps.
     Counted = 1,
     /// Idempotency-key mode: the client generates keys and the vault assigns the numbers.
@@ -396,7 +396,7 @@ pub struct ClientRow {
     /// Sequence of its last committed transaction.
     pub last_sequence: u64,
     /// The client's deduplication mode.
-    pub contract: SequenceContract,
+    pub contract: DedupMode,
 }
 
 impl ClientRow {
@@ -414,8 +414,8 @@ impl ClientRow {
         let mut reader = Reader::versioned(value, SESSIONS_VERSION, "client row version")?;
         let last_sequence = reader.u64("last sequence")?;
         let contract = match reader.u8("sequence contract")? {
-            1 => SequenceContract::Counted,
-            2 => SequenceContract::Keyed,
+            1 => DedupMode::Counted,
+            2 => DedupMode::Keyed,
             code => {
                 let field = "sequence contract";
                 return Err(DecodeError::UnknownValue { field, value: code.into() });

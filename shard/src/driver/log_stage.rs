@@ -88,7 +88,7 @@ impl LogStage {
     }
 
     /// Starts a job once all earlier work is written and applied. From then on, only the job writes the shard's rows.
-    pub(super) fn run_alone(&mut self, job: ExclusiveJob) {
+    pub(super) fn run_exclusive(&mut self, job: ExclusiveJob) {
         match self {
             LogStage::Inline { sink, apply } => {
                 sink.before_exclusive(&job);
@@ -101,7 +101,10 @@ impl LogStage {
     /// Records that the log thread finished this many batches.
     pub(super) fn logged(&mut self, batches: usize) {
         if let LogStage::Staged(log) = self {
-            assert!(batches <= log.outstanding, "the log stage reported more batches than were outstanding");
+            assert!(
+                batches <= log.outstanding,
+                "the log stage reported more batches than were outstanding"
+            );
             log.outstanding -= batches;
         }
     }

@@ -19,7 +19,7 @@ use tracing::debug;
 
 use super::EventLoop;
 use crate::boot::{BootError, load_shard};
-use crate::damage::{is_passing, outlast_shortage};
+use crate::damage::{is_transient_error, retry_on_exhaustion};
 use crate::ingress::ExclusiveJob;
 use crate::reads::StoreView;
 use crate::stages::stored_promise;
@@ -87,7 +87,7 @@ impl EventLoop {
 
     /// Starts a shard from its current rows.
     pub(super) fn open_again(&mut self, shard: ShardId) -> bool {
-        match outlast_shortage(|| self.read(shard)) {
+        match retry_on_exhaustion(|| self.read(shard)) {
             Ok(record) => self.start(record),
             Err(error) => self.leave_out(shard, &error),
         }
@@ -122,7 +122,10 @@ impl EventLoop {
 
     /// Marks an unreadable shard as stopped. The other shards keep running.
     fn leave_out(&mut self, shard: ShardId, error: &BootError) -> bool {
-        assert!(!is_passing(&error.to_string()), "resource exhaustion while opening a shard requires a restart: {error}");
+        assert!(
+            !is_transient_error(&error.to_string()),
+            "resource exhaustion while opening a shard requires a restart: {error}"
+        );
         self.damages.stopped(shard, &error.to_string());
         self.statuses.unreadable(shard);
         false
@@ -158,7 +161,7 @@ impl EventLoop {
             Some(recovery) => ExclusiveJob::Recover(*recovery),
             None => unreachable!("a replica stops only on request"),
         };
-        self.log.run_alone(job);
+        self.log.run_exclusive(job);
     }
 
     /// Restarts a replica after quorum recovery. It campaigns immediately, since it is the only voter.

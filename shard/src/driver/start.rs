@@ -21,9 +21,9 @@ use crate::Fatal;
 use crate::apply_worker::ApplyWorker;
 use crate::callbacks::{BlockListener, Outbox, SnapshotFetcher};
 use crate::clock::Clock;
-use crate::damage::DamagedReplicas;
+use crate::damage::CorruptReplicas;
 use crate::handle::{HandleState, ShardHandle, StatusWriter};
-use crate::ingress::{DiskRooms, Event, Gauge, IN_FLIGHT_BYTES_MAX};
+use crate::ingress::{DiskSpaceTracker, Event, Gauge, IN_FLIGHT_BYTES_MAX};
 use crate::metrics::Metrics;
 use crate::reads::StateReader;
 use crate::refusals::Refusals;
@@ -236,8 +236,8 @@ fn shared_state(
     config: &DriverConfig,
 ) -> Result<(HandleState, Receiver<Event>), DriverError> {
     let (sender, events) = unbounded();
-    let (metrics, rooms) = (Arc::<Metrics>::default(), Arc::<DiskRooms>::default());
-    let damages = Arc::new(DamagedReplicas::new(sender.clone(), metrics.clone()));
+    let (metrics, rooms) = (Arc::<Metrics>::default(), Arc::<DiskSpaceTracker>::default());
+    let damages = Arc::new(CorruptReplicas::new(sender.clone(), metrics.clone()));
     let cluster = parts.store.cluster()?.unwrap_or_default();
     let counted = (metrics.clone(), rooms.clone());
     let snapshots = SnapshotStore::open(parts.store.directory(), cluster, counted)?;

@@ -21,7 +21,7 @@ pub(crate) struct StatusChanges {
 impl StatusChanges {
     /// Records that a status was added, replaced or removed. The table must be locked or already updated.
     pub(super) fn record(&self, before: Option<&ReplicaStatus>, after: Option<&ReplicaStatus>) {
-        if before.zip(after).is_some_and(|(before, after)| has_same_structure(before, after)) {
+        if before.zip(after).is_some_and(|(before, after)| has_same_topology(before, after)) {
             return;
         }
         self.version.fetch_add(1, Ordering::Release);
@@ -32,7 +32,7 @@ impl StatusChanges {
 }
 
 /// True if two statuses differ at most in what ordinary requests change: indexes, log size, lag and quiescence.
-fn has_same_structure(one: &ReplicaStatus, other: &ReplicaStatus) -> bool {
+fn has_same_topology(one: &ReplicaStatus, other: &ReplicaStatus) -> bool {
     let leadership = |status: &ReplicaStatus| (status.role, status.term, status.leader);
     let health = |status: &ReplicaStatus| {
         [status.is_hibernated, status.is_damaged, status.needs_snapshot, status.behind.is_some()]

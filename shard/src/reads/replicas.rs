@@ -13,7 +13,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId, StateKey, VaultRef};
 
 use super::StateReader;
 use crate::boot::{self, LogEnd};
-use crate::damage::is_passing;
+use crate::damage::is_transient_error;
 use crate::snapshots::SnapshotError;
 use crate::snapshots::owned_vaults::owned_vaults;
 
@@ -21,9 +21,9 @@ use crate::snapshots::owned_vaults::owned_vaults;
 const VAULTS_MEASURED_MAX: usize = 1_024;
 
 impl StateReader {
-    /// See [`crate::boot::replica_here`].
-    pub fn replica_here(&self, node: NodeId, shard: ShardId) -> Option<ReplicaId> {
-        boot::replica_here(&self.store, node, shard)
+    /// See [`crate::boot::local_replica`].
+    pub fn local_replica(&self, node: NodeId, shard: ShardId) -> Option<ReplicaId> {
+        boot::local_replica(&self.store, node, shard)
     }
 
     /// See [`crate::boot::log_end`]. A corrupt replica reports the shortest possible log, so that quorum recovery picks
@@ -56,7 +56,7 @@ impl StateReader {
         for vault in owned_vaults(&view, shard)? {
             let row = match query::stored_row(&view, vault) {
                 Ok(row) => Some(row),
-                Err(QueryError::Fault(fault)) if is_passing(&fault.to_string()) => {
+                Err(QueryError::Fault(fault)) if is_transient_error(&fault.to_string()) => {
                     return Err(fault.into());
                 }
                 Err(QueryError::Fault(fault)) => {
@@ -86,7 +86,7 @@ impl StateReader {
             true
         });
         match scanned {
-            Err(fault) if is_passing(&fault.to_string()) => Err(fault.into()),
+            Err(fault) if is_transient_error(&fault.to_string()) => Err(fault.into()),
             _ => Ok(rows),
         }
     }
@@ -95,7 +95,7 @@ impl StateReader {
     /// to a previous owner. Blocks like [`StateReader::prove`].
     pub fn is_damaged(&self, shard: ShardId, vault: VaultRef) -> bool {
         match self.prove(vault, &[StateKey::descriptor()], None) {
-            Err(QueryError::Fault(fault)) => !is_passing(&fault.to_string()),
+            Err(QueryError::Fault(fault)) => !is_transient_error(&fault.to_string()),
             _ => self.is_of_earlier_owner(shard, vault),
         }
     }

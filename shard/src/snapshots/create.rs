@@ -20,7 +20,7 @@ use super::error::SnapshotError;
 use super::files::KeyValueWriter;
 use super::owned_vaults::listed_vaults;
 use crate::fail_point;
-use crate::ingress::DiskRooms;
+use crate::ingress::DiskSpaceTracker;
 use crate::reads::StoreView;
 use crate::store::Store;
 
@@ -31,7 +31,7 @@ pub(super) struct SnapshotTarget {
     /// The directory to create; must not exist.
     pub(super) directory: PathBuf,
     /// Target size of each file, in bytes.
-    pub(super) file_bytes_aim: u64,
+    pub(super) file_target_bytes: u64,
 }
 
 /// Creates a snapshot for a replica. Every file is durable when this returns. Returns an error if the replica is not in
@@ -40,7 +40,7 @@ pub(super) fn create_snapshot(
     store: &Store,
     wanted: &CreateSnapshot,
     target: &SnapshotTarget,
-    (stop, rooms): (&AtomicBool, &DiskRooms),
+    (stop, rooms): (&AtomicBool, &DiskSpaceTracker),
 ) -> Result<SnapshotManifest, SnapshotError> {
     fail_point!("snapshot::cut_begin");
     let shard = wanted.shard;
@@ -55,8 +55,8 @@ pub(super) fn create_snapshot(
     }
     fs::create_dir_all(&target.directory)
         .map_err(SnapshotError::file("create", &target.directory))?;
-    let out = KeyValueWriter::new(&target.directory, target.file_bytes_aim);
-    let mut writer = SnapshotCutter { view: &view, out, stop, rooms };
+    let out = KeyValueWriter::new(&target.directory, target.file_target_bytes);
+    let mut writer = SnapshotRowWriter { view: &view, out, stop, rooms };
     let vaults = writer.tables(shard, &row)?;
     for family in VAULT_FAMILIES {
         for &vault in &vaults {
@@ -75,14 +75,14 @@ fn is_member(row: &ShardRow, id: u64) -> bool {
     lists.iter().any(|ids| ids.contains(&id))
 }
 
-struct SnapshotCutter<'a> {
+struct SnapshotRowWriter<'a> {
     view: &'a StoreView<'a>,
     out: KeyValueWriter<'a>,
     stop: &'a AtomicBool,
-    rooms: &'a DiskRooms,
+    rooms: &'a DiskSpaceTracker,
 }
 
-impl SnapshotCutter<'_> {
+impl SnapshotRowWriter<'_> {
     /// Writes the shard's row, its vaults' rows and its owned table; returns the vaults, in order. A released vault
     /// stays in the shard's snapshots until another shard has adopted it, because the metadata may still assign it
     /// back.
@@ -124,7 +124,7 @@ impl SnapshotCutter<'_> {
         self.view.scan_cold(family, &from, &to, &mut |key, value| {
             let pushed = match () {
                 () if self.stop.load(Ordering::Relaxed) => Err(SnapshotError::Stopped),
-                () if self.rooms.is_full_here() => Err(SnapshotError::DiskFull),
+                () if self.rooms.is_locally_full() => Err(SnapshotError::DiskFull),
                 () => self.out.push(family, key, value),
             };
             failed = pushed.err();

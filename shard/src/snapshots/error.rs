@@ -37,7 +37,7 @@ pub enum SnapshotError {
     #[error("snapshot {0} was not verified")]
     NotVerified(SnapshotId),
     #[error("received chunk at offset {offset} of file {file}, expected {}", next_text(*.next))]
-    WrongPlace {
+    UnexpectedOffset {
         file: u32,
         offset: u64,
         /// The expected file and offset; `None` if nothing is missing.
@@ -75,7 +75,10 @@ pub enum SnapshotError {
 }
 
 fn next_text(next: Option<(u32, u64)>) -> String {
-    next.map_or_else(|| "none".to_owned(), |(file, offset)| format!("offset {offset} of file {file}"))
+    next.map_or_else(
+        || "none".to_owned(),
+        |(file, offset)| format!("offset {offset} of file {file}"),
+    )
 }
 
 impl SnapshotError {

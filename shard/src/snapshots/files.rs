@@ -27,7 +27,7 @@ pub(super) const IN: &str = "in";
 /// File with a received snapshot's manifest, beside its files.
 pub(super) const MANIFEST: &str = "manifest";
 /// Size after which a file is closed and the next one started, in bytes.
-pub(super) const FILE_BYTES_AIM: u64 = 64 << 20;
+pub(super) const FILE_TARGET_BYTES: u64 = 64 << 20;
 /// Bytes read or written at once.
 const BUFFER_BYTES: usize = 256 << 10;
 

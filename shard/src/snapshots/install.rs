@@ -38,7 +38,7 @@ use super::files::{
 use super::owned_vaults::{listed_vaults, owner_besides, split_owned_row};
 use crate::fail_point;
 use crate::reads::StoreView;
-use crate::stages::{change_alone, stored_promise};
+use crate::stages::{stored_promise, with_applier_locked};
 use crate::store::{Store, StoreBatch, StoreError};
 
 const MARKER_PREFIX: &[u8] = b"install/";
@@ -205,7 +205,7 @@ impl<'a> Install<'a> {
             if is_kept(stored.as_ref(), &row, self.marker.kind) {
                 return Ok(());
             }
-            match self.later_owner_of_damaged(&view, vault, row.owner_epoch) {
+            match self.later_owner_of_corrupt(&view, vault, row.owner_epoch) {
                 Some(other) => plan.left.push((vault, other)),
                 None => {
                     plan.taken.insert(vault);
@@ -227,7 +227,7 @@ impl<'a> Install<'a> {
             }
             // A vault without a row was partially dropped by an earlier, unfinished installation.
             let owner = owner_in(self.stored(&view, vault)?.as_ref());
-            if let Some(other) = self.later_owner_of_damaged(&view, vault, line.owner_epoch) {
+            if let Some(other) = self.later_owner_of_corrupt(&view, vault, line.owner_epoch) {
                 plan.left.push((vault, other));
             } else if owner.is_none_or(|(owner, _)| owner == shard) {
                 plan.dropped.insert(vault);
@@ -239,7 +239,7 @@ impl<'a> Install<'a> {
 
     /// The other shard that has owned a vault since an epoch later than `epoch`, if the vault's own row is corrupt.
     /// Replacing that row would take the vault away from its owner on this node only.
-    fn later_owner_of_damaged(
+    fn later_owner_of_corrupt(
         &self,
         view: &StoreView<'_>,
         vault: VaultRef,
@@ -391,7 +391,7 @@ impl<'a> Install<'a> {
             Ok(())
         })?;
         if self.marker.kind != Kind::State {
-            self.begin_log_anew(&mut batch);
+            self.reset_log(&mut batch);
         }
         batch.delete(Family::Meta, &Marker::key(shard));
         self.alone(|| {
@@ -401,7 +401,7 @@ impl<'a> Install<'a> {
     }
 
     /// Makes the log start after the snapshot.
-    fn begin_log_anew(&self, batch: &mut StoreBatch<'_>) {
+    fn reset_log(&self, batch: &mut StoreBatch<'_>) {
         let shard = self.manifest.shard;
         let (from, to) = raft_entry_range(shard, 0, u64::MAX);
         batch.delete_range(Family::Raft, &from, &to);
@@ -424,7 +424,7 @@ impl<'a> Install<'a> {
         &self,
         change: impl FnOnce() -> Result<T, SnapshotError>,
     ) -> Result<T, SnapshotError> {
-        change_alone(self.applier, self.manifest.shard, &self.plan.replaced(), change)
+        with_applier_locked(self.applier, self.manifest.shard, &self.plan.replaced(), change)
     }
 
     /// Visits the snapshot's records of one column family in order, and verifies each file's digest at its end.
@@ -513,10 +513,7 @@ pub(crate) fn finish_marked(store: &Store) -> Result<Vec<ShardId>, StoreError> {
         match marker.map_err(damaged).and_then(|marker| finish_one(store, shard, marker)) {
             Ok(index) => {
                 let ms = begin.elapsed().as_millis();
-                info!(
-                    shard = shard.0,
-                    index, ms, "installed snapshot after a restart"
-                );
+                info!(shard = shard.0, index, ms, "installed snapshot after a restart");
                 shards.push(shard);
             }
             Err(error) => error!(shard = shard.0, %error, "failed to install snapshot"),
@@ -549,7 +546,8 @@ fn markers(store: &Store) -> Result<Vec<MarkedShard>, StoreError> {
 fn finish_one(store: &Store, shard: ShardId, marker: Marker) -> Result<u64, SnapshotError> {
     let damaged = |detail: String| SnapshotError::Manifest { shard, detail };
     let directory = incoming_directory(store.directory(), marker.id);
-    let bytes = read_manifest(&directory)?.ok_or_else(|| damaged("the file is missing".to_owned()))?;
+    let bytes =
+        read_manifest(&directory)?.ok_or_else(|| damaged("the file is missing".to_owned()))?;
     if hash::plain(&bytes) != marker.manifest {
         return Err(damaged("its digest does not match the install marker".to_owned()));
     }

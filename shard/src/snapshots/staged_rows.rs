@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ledger_proof::ReadFault;
-use ledger_shard_core::key_values::{KeyValue, KeyValueFault, KeyValuePlace, key_value_at};
+use ledger_shard_core::key_values::{KeyValue, KeyValueFault, KeyValueOffsets, key_value_at};
 use ledger_shard_core::snapshot::{SnapshotFile, SnapshotManifest};
 use ledger_shard_core::view::{Family, StateView};
 use parking_lot::Mutex;
@@ -227,7 +227,7 @@ impl<'a> Cursor<'a> {
                 break place;
             }
         };
-        let KeyValuePlace { key_at, value_at, end } = found;
+        let KeyValueOffsets { key_at, value_at, end } = found;
         let bytes = &self.block.as_ref().expect("a row was found in it").bytes;
         Ok(Some((&bytes[key_at..value_at], &bytes[value_at..end])))
     }

@@ -23,7 +23,7 @@ use super::files::{
 use super::store::{IncomingSnapshot, SnapshotStore};
 use super::verify::verify;
 use crate::fail_point;
-use crate::threads::stand_back;
+use crate::threads::lower_thread_priority;
 
 /// A snapshot that is being received. Every call does file I/O: do not use it on threads that must not block.
 pub struct Staging {
@@ -126,12 +126,12 @@ impl Staging {
         digest: &Digest,
     ) -> Result<(), SnapshotError> {
         drop(self.incoming()?);
-        if self.store.rooms.is_full_here() {
+        if self.store.rooms.is_locally_full() {
             return Err(SnapshotError::DiskFull);
         }
         let next = self.next();
         if next != Some((file, offset)) {
-            return Err(SnapshotError::WrongPlace { file, offset, next });
+            return Err(SnapshotError::UnexpectedOffset { file, offset, next });
         }
         if hash::plain(bytes) != *digest {
             return Err(SnapshotError::ChunkDigest { file, offset });
@@ -166,7 +166,7 @@ impl Staging {
         // On a separate thread, so that its low priority affects nothing else.
         let checked = std::thread::scope(|scope| {
             let check = || {
-                stand_back();
+                lower_thread_priority();
                 self.check()
             };
             scope.spawn(check).join()

@@ -19,10 +19,10 @@ use parking_lot::Mutex;
 use super::create::{SnapshotTarget, create_snapshot};
 use super::error::SnapshotError;
 use super::files::{
-    DIRECTORY, FILE_BYTES_AIM, IN, OUT, file_path, incoming_directory, read_manifest,
+    DIRECTORY, FILE_TARGET_BYTES, IN, OUT, file_path, incoming_directory, read_manifest,
     remove_directory,
 };
-use crate::ingress::DiskRooms;
+use crate::ingress::DiskSpaceTracker;
 use crate::metrics::Metrics;
 use crate::reads::StoreView;
 use crate::store::Store;
@@ -35,7 +35,7 @@ pub struct SnapshotStore {
     data: PathBuf,
     pub(super) cluster: ClusterId,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) rooms: Arc<DiskRooms>,
+    pub(super) rooms: Arc<DiskSpaceTracker>,
     pub(super) tables: Mutex<Tables>,
 }
 
@@ -80,7 +80,7 @@ impl SnapshotStore {
     pub(crate) fn open(
         data: &Path,
         cluster: ClusterId,
-        (metrics, rooms): (Arc<Metrics>, Arc<DiskRooms>),
+        (metrics, rooms): (Arc<Metrics>, Arc<DiskSpaceTracker>),
     ) -> Result<Arc<SnapshotStore>, SnapshotError> {
         remove_directory(&data.join(DIRECTORY).join(OUT))?;
         let tables = Tables { incoming: find_incoming(data)?, ..Tables::default() };
@@ -159,7 +159,8 @@ impl SnapshotStore {
     ) -> Result<SnapshotManifest, SnapshotError> {
         let id = SnapshotId(rand::random());
         let (cluster, directory) = (self.cluster, self.outgoing_directory(id));
-        let target = SnapshotTarget { id, cluster, directory, file_bytes_aim: FILE_BYTES_AIM };
+        let target =
+            SnapshotTarget { id, cluster, directory, file_target_bytes: FILE_TARGET_BYTES };
         match create_snapshot(store, wanted, &target, (stop, &self.rooms)) {
             Ok(manifest) => {
                 self.keep(&manifest);

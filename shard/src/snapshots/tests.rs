@@ -36,7 +36,7 @@ use super::install::{Install, Kind, Marker};
 use super::staging::Staging;
 use super::store::SnapshotStore;
 use crate::boot;
-use crate::ingress::DiskRooms;
+use crate::ingress::DiskSpaceTracker;
 use crate::metrics::Metrics;
 use crate::reads::{StoreView, scan};
 use crate::store::Store;
@@ -225,12 +225,12 @@ fn wanted() -> CreateSnapshot {
 fn create_small(node: &Node, snapshots: &SnapshotStore) -> SnapshotManifest {
     let id = SnapshotId(rand::random());
     let directory = snapshots.outgoing_directory(id);
-    let target = SnapshotTarget { id, cluster: CLUSTER, directory, file_bytes_aim: 16 << 10 };
+    let target = SnapshotTarget { id, cluster: CLUSTER, directory, file_target_bytes: 16 << 10 };
     let manifest = create_snapshot(
         &node.store,
         &wanted(),
         &target,
-        (&AtomicBool::new(false), &DiskRooms::default()),
+        (&AtomicBool::new(false), &DiskSpaceTracker::default()),
     )
     .unwrap();
     snapshots.keep(&manifest);

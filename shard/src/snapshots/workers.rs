@@ -25,15 +25,15 @@ use super::files::remove_directory;
 use super::install::{Install, Marker, run};
 use super::store::SnapshotStore;
 use crate::Fatal;
-use crate::clock::processor_wait_ns;
-use crate::damage::{DamagedReplicas, is_passing};
+use crate::clock::cpu_wait_ns;
+use crate::damage::{CorruptReplicas, is_transient_error};
 use crate::destruction::{Destruction, delete_released};
 use crate::ingress::{Event, ExclusiveJob};
 use crate::metrics::Metrics;
-use crate::quorum_recovery::{LoneReplica, RecoveryError};
+use crate::quorum_recovery::{RecoveringReplica, RecoveryError};
 use crate::scrub::Scrub;
 use crate::store::Store;
-use crate::threads::{spawn, stand_back};
+use crate::threads::{lower_thread_priority, spawn};
 
 const CREATIONS_MAX: usize = 2;
 
@@ -45,7 +45,7 @@ pub(crate) struct WorkerParts {
     pub(crate) applier: Arc<Mutex<Applier>>,
     pub(crate) events: Sender<Event>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) damages: Arc<DamagedReplicas>,
+    pub(crate) damages: Arc<CorruptReplicas>,
     pub(crate) scrub_bytes_per_second: u64,
     pub(crate) fatal: Fatal,
 }
@@ -165,7 +165,7 @@ impl Workers {
         for _ in 0..CREATIONS_MAX {
             let (jobs, parts) = (jobs.clone(), parts.clone());
             workers.threads.push(spawn("ledger-cut", parts.fatal.clone(), move || {
-                stand_back();
+                lower_thread_priority();
                 while let Some(wanted) = jobs.next(Queue::next_creation) {
                     create(&parts, &wanted, &jobs.stop);
                     jobs.push(|queue| queue.created(wanted.shard));
@@ -174,7 +174,7 @@ impl Workers {
         }
         let (waiting, reading) = (jobs.clone(), parts.clone());
         workers.threads.push(spawn("ledger-scrub", parts.fatal.clone(), move || {
-            stand_back();
+            lower_thread_priority();
             let scrub = Scrub {
                 store: &reading.store,
                 damages: &reading.damages,
@@ -182,13 +182,13 @@ impl Workers {
                 fatal: &reading.fatal,
                 bytes_per_second: reading.scrub_bytes_per_second,
                 wait: &|time| waiting.pause(time),
-                processor_wait_ns: &processor_wait_ns,
+                cpu_wait_ns: &cpu_wait_ns,
             };
             scrub.run();
         })?);
         let fatal = parts.fatal.clone();
         workers.threads.push(spawn("ledger-install", fatal, move || {
-            stand_back();
+            lower_thread_priority();
             while let Some(job) = jobs.next(Queue::next_disk_job) {
                 match job {
                     DiskJob::Exclusive(ExclusiveJob::Install(wanted)) => {
@@ -276,7 +276,7 @@ fn create(parts: &WorkerParts, wanted: &CreateSnapshot, stop: &AtomicBool) {
         Err(error) => {
             parts.metrics.snapshots_failed.fetch_add(1, Ordering::Relaxed);
             warn!(shard = shard.0, to = to.0, %error, "could not cut snapshot");
-            if error.is_damage() && !is_passing(&error.to_string()) {
+            if error.is_damage() && !is_transient_error(&error.to_string()) {
                 // Another replica can create it, and repair this one.
                 parts.damages.unreadable(shard, &error.to_string());
             }
@@ -389,13 +389,17 @@ fn destroy(parts: &WorkerParts, ended: StoppedReplica, stop: &AtomicBool) {
 /// Runs quorum recovery for a replica, and has the driver restart it whatever the outcome.
 fn recover(parts: &WorkerParts, recovery: QuorumRecovery) {
     let WorkerParts { store, applier, node, .. } = parts;
-    let (shard, replica) = (recovery.shard, LoneReplica { store, node: *node, applier, recovery });
+    let (shard, replica) =
+        (recovery.shard, RecoveringReplica { store, node: *node, applier, recovery });
     match replica.run() {
         Ok(true) => {
             parts.snapshots.forget(shard).iter().for_each(|path| remove(path));
             // No peer is left to repair it. It continues without the corrupt data, which the next read detects again.
             parts.damages.forget(shard);
-            warn!(shard = shard.0, "shard lost a majority of voters; local replica is now the sole voter");
+            warn!(
+                shard = shard.0,
+                "shard lost a majority of voters; local replica is now the sole voter"
+            );
         }
         Ok(false) => {}
         Err(RecoveryError::Store(error)) => parts.fatal.end(&error.to_string()),

@@ -13,7 +13,9 @@ use thiserror::Error;
 pub enum OpenError {
     #[error("the data directory is in use by another server: {}", directory.display())]
     Locked { directory: PathBuf },
-    #[error("the data directory has format version {found}, but this binary supports only up to {supported}")]
+    #[error(
+        "the data directory has format version {found}, but this binary supports only up to {supported}"
+    )]
     NewerFormat { found: u32, supported: u32 },
     #[error("the data directory belongs to cluster {found}, not to {expected}")]
     OtherCluster { found: ClusterId, expected: ClusterId },

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ledger_shard_core::disks::RoomLimits;
+use ledger_shard_core::disks::FreeSpaceLimits;
 use ledger_shard_core::view::Family;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType,
@@ -72,11 +72,11 @@ impl StoreConfig {
 
     /// The free space thresholds at which a disk of this size counts as low and as full. A full disk still has space
     /// for write-ahead log recovery at startup; a low one also for a compaction and for deletions.
-    pub(super) fn room_limits(&self, disk_bytes: u64) -> RoomLimits {
+    pub(super) fn room_limits(&self, disk_bytes: u64) -> FreeSpaceLimits {
         let full_bytes = self.wal_bytes_max + self.write_buffer_bytes as u64;
         let deletions_bytes = (disk_bytes / COMPACTION_PART).min(DELETIONS_BYTES_MAX);
         let low_bytes = full_bytes + self.compaction_bytes_max + deletions_bytes;
-        RoomLimits { low_bytes, full_bytes }
+        FreeSpaceLimits { low_bytes, full_bytes }
     }
 }
 
@@ -111,9 +111,9 @@ pub(super) fn open_database(
         DB::open_cf_descriptors(&options, path, families(config, memory, damage))
     };
     if is_there {
-        let options = database(config, memory, DamagePolicy::Refused, false);
+        let options = database(config, memory, CorruptionPolicy::Refused, false);
         refuse_unknown_families(&options, path)?;
-        match open(DamagePolicy::Refused) {
+        match open(CorruptionPolicy::Refused) {
             Ok(recovered) => drop(recovered),
             // The tolerant mode then recovers the log, which has gaps only if it is corrupt as well.
             Err(error) if is_damaged_file(&error) => {
@@ -122,7 +122,7 @@ pub(super) fn open_database(
             Err(error) => return Err(engine("open", error).into()),
         }
     }
-    Ok(open(DamagePolicy::Tolerated).map_err(|error| engine("open", error))?)
+    Ok(open(CorruptionPolicy::Tolerated).map_err(|error| engine("open", error))?)
 }
 
 /// True if the corruption is in an SST file, not in the write-ahead log or the manifest.
@@ -146,7 +146,7 @@ fn refuse_unknown_families(options: &Options, path: &Path) -> Result<(), OpenErr
 
 /// How much corruption an open database tolerates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum DamagePolicy {
+enum CorruptionPolicy {
     /// None: log recovery stops at the first corruption instead of skipping rows. The database stops accepting writes
     /// once a compaction reads a corrupt file, so this mode is not used for serving.
     Refused,
@@ -163,7 +163,7 @@ enum DamagePolicy {
 fn database(
     config: &StoreConfig,
     memory: &SharedMemory,
-    damage: DamagePolicy,
+    damage: CorruptionPolicy,
     is_new: bool,
 ) -> Options {
     // Rows written without the log are flushed explicitly, and a failing flush would keep a store from closing.
@@ -176,7 +176,7 @@ fn database(
     options.create_if_missing(is_new);
     options.create_missing_column_families(true);
     options.set_error_if_exists(false);
-    options.set_paranoid_checks(damage == DamagePolicy::Refused);
+    options.set_paranoid_checks(damage == CorruptionPolicy::Refused);
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_recycle_log_file_num(0);
@@ -204,12 +204,12 @@ fn database(
 fn families(
     config: &StoreConfig,
     memory: &SharedMemory,
-    damage: DamagePolicy,
+    damage: CorruptionPolicy,
 ) -> Vec<ColumnFamilyDescriptor> {
     let descriptor = |family: Family| {
         let mut options = family_options(family, config, memory);
         // Compactions could hit a corrupt file, which this mode does not tolerate.
-        options.set_disable_auto_compactions(damage == DamagePolicy::Refused);
+        options.set_disable_auto_compactions(damage == CorruptionPolicy::Refused);
         ColumnFamilyDescriptor::new(family.name(), options)
     };
     Family::ALL.into_iter().map(descriptor).collect()
@@ -291,7 +291,7 @@ mod tests {
         for disk_bytes in [128 * MIB, 160 * MIB, 384 * MIB, 2 << 30, 10 << 30, 1 << 40] {
             let disk_bytes = disk_bytes as u64;
             let config = StoreConfig::default().on_disk(disk_bytes);
-            let RoomLimits { low_bytes, full_bytes } = config.room_limits(disk_bytes);
+            let FreeSpaceLimits { low_bytes, full_bytes } = config.room_limits(disk_bytes);
             assert!(low_bytes < disk_bytes / 4, "{disk_bytes}: {low_bytes}");
             assert!(full_bytes >= config.wal_bytes_max, "{disk_bytes}: no space for recovery");
             assert!(low_bytes - full_bytes >= config.compaction_bytes_max, "{disk_bytes}");

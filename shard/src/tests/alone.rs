@@ -95,7 +95,7 @@ fn check_lost_adoption(all: &RunningCluster) {
     }
 }
 
-fn a_replica_goes_on_alone(mode: DriverMode) {
+fn check_quorum_recovery(mode: DriverMode) {
     let mut all = RunningCluster::with(config(mode, 5));
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
     all.commit(&[(SHARD, create(worn()))]);
@@ -164,10 +164,10 @@ fn a_replica_goes_on_alone(mode: DriverMode) {
 
 #[test]
 fn quorum_recovery_inline() {
-    a_replica_goes_on_alone(DriverMode::Inline);
+    check_quorum_recovery(DriverMode::Inline);
 }
 
 #[test]
 fn quorum_recovery_staged() {
-    a_replica_goes_on_alone(DriverMode::Staged);
+    check_quorum_recovery(DriverMode::Staged);
 }

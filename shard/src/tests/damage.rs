@@ -161,7 +161,7 @@ fn corrupt_vault_rows_are_repaired_and_node_sends_snapshots_again() {
 }
 
 /// Corrupts the files of a snapshot after they were verified, so that its installation fails halfway.
-fn another_snapshot_comes(mode: DriverMode) {
+fn check_failed_install_is_retried(mode: DriverMode) {
     let (mut all, victim, written) = left_behind(mode);
     all.spoil_snapshots(victim);
     all.start_node(victim);
@@ -185,12 +185,12 @@ fn another_snapshot_comes(mode: DriverMode) {
 
 #[test]
 fn failed_install_is_retried_with_new_snapshot_inline() {
-    another_snapshot_comes(DriverMode::Inline);
+    check_failed_install_is_retried(DriverMode::Inline);
 }
 
 #[test]
 fn failed_install_is_retried_with_new_snapshot_staged() {
-    another_snapshot_comes(DriverMode::Staged);
+    check_failed_install_is_retried(DriverMode::Staged);
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn replace(all: &RunningCluster, old: ReplicaId, new: Replica) {
     });
 }
 
-fn a_shard_leaves_a_node_and_comes_back(mode: DriverMode) {
+fn check_shard_leaves_and_returns(mode: DriverMode) {
     let mut all = RunningCluster::with(config(mode, 20));
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
     all.commit(&writes(0, 40));
@@ -97,12 +97,12 @@ fn a_shard_leaves_a_node_and_comes_back(mode: DriverMode) {
 
 #[test]
 fn shard_leaves_node_and_returns_inline() {
-    a_shard_leaves_a_node_and_comes_back(DriverMode::Inline);
+    check_shard_leaves_and_returns(DriverMode::Inline);
 }
 
 #[test]
 fn shard_leaves_node_and_returns_staged() {
-    a_shard_leaves_a_node_and_comes_back(DriverMode::Staged);
+    check_shard_leaves_and_returns(DriverMode::Staged);
 }
 
 #[test]

@@ -172,7 +172,7 @@ fn assert_written(all: &RunningCluster, numbers: std::ops::Range<u64>) {
     }
 }
 
-fn three_nodes_keep_their_promises(mode: DriverMode) {
+fn check_writes_survive_restarts(mode: DriverMode) {
     let mut all = RunningCluster::start(mode);
     all.commit(&SHARDS.map(|shard| (shard, create_vault(shard))));
     all.commit(&writes(0, 50));
@@ -234,7 +234,7 @@ pub(super) fn left_behind(mode: DriverMode) -> (RunningCluster, u64, u64) {
     (all, victim, written)
 }
 
-fn a_node_that_was_away_too_long_gets_snapshots(mode: DriverMode) {
+fn check_catch_up_by_snapshot(mode: DriverMode) {
     let (mut all, victim, written) = left_behind(mode);
     all.start_node(victim);
     all.commit(&writes(written, 10));
@@ -260,22 +260,22 @@ fn a_node_that_was_away_too_long_gets_snapshots(mode: DriverMode) {
 
 #[test]
 fn lagging_node_catches_up_by_snapshot_inline() {
-    a_node_that_was_away_too_long_gets_snapshots(DriverMode::Inline);
+    check_catch_up_by_snapshot(DriverMode::Inline);
 }
 
 #[test]
 fn lagging_node_catches_up_by_snapshot_staged() {
-    a_node_that_was_away_too_long_gets_snapshots(DriverMode::Staged);
+    check_catch_up_by_snapshot(DriverMode::Staged);
 }
 
 #[test]
 fn cluster_keeps_writes_across_restarts_inline() {
-    three_nodes_keep_their_promises(DriverMode::Inline);
+    check_writes_survive_restarts(DriverMode::Inline);
 }
 
 #[test]
 fn cluster_keeps_writes_across_restarts_staged() {
-    three_nodes_keep_their_promises(DriverMode::Staged);
+    check_writes_survive_restarts(DriverMode::Staged);
 }
 
 #[test]

@@ -14,11 +14,11 @@ use crate::{Clock, MetricsReading, StateReader};
 const TICK_MS: u64 = 50;
 
 /// A manually advanced clock.
-pub(super) struct HandClock {
+pub(super) struct ManualClock {
     monotonic_ms: AtomicU64,
 }
 
-impl Clock for HandClock {
+impl Clock for ManualClock {
     fn now(&self) -> Now {
         let monotonic_ms = self.monotonic_ms();
         let wall_ns = 1_700_000_000_000_000_000 + monotonic_ms * 1_000_000;
@@ -45,7 +45,7 @@ pub(super) struct ScriptedNode {
 /// Three nodes.
 pub(super) struct ScriptedCluster {
     pub(super) nodes: Vec<ScriptedNode>,
-    clock: Arc<HandClock>,
+    clock: Arc<ManualClock>,
     numbers: u64,
     root: TempDir,
 }
@@ -62,7 +62,7 @@ impl ScriptedCluster {
 
     /// Like [`ScriptedCluster::start`], but every shard hibernates until it is used.
     pub(super) fn start_hibernated(root: TempDir) -> ScriptedCluster {
-        let clock = Arc::new(HandClock { monotonic_ms: AtomicU64::new(1000) });
+        let clock = Arc::new(ManualClock { monotonic_ms: AtomicU64::new(1000) });
         let network = Arc::new(Network::default());
         let nodes = NODES.map(|node| {
             let directory = root.path().join(node.to_string());

@@ -138,7 +138,7 @@ fn recovery_timeout_is_detected() {
     let place = *world.plans[NUMBER].members.keys().next().expect("it has members");
     let process = world.nodes[place].process.take();
     assert!(process.is_some(), "all of them run");
-    world.now = since + RECOVERY_US_MAX;
+    world.now = since + RECOVERY_TIMEOUT_US;
     world.check_recovery(since);
     assert_eq!(world.violation, None, "there is still time");
     world.now += 1;

@@ -24,7 +24,7 @@ use crate::disk::{DAMAGE, Disk};
 use crate::world::{Phase, Sabotage, World};
 
 /// Timeout for confirmation by all nodes, after which the source keeps its vaults.
-const CONFIRM_US: Micros = 3_000_000;
+const CONFIRM_TIMEOUT_US: Micros = 3_000_000;
 /// Probability, per million, that the driver's process crashes after a step.
 const CRASHES: u64 = 20_000;
 
@@ -158,7 +158,7 @@ impl World {
             self.fail("identical released state", detail);
             return None;
         }
-        let is_late = self.now > task.since + CONFIRM_US;
+        let is_late = self.now > task.since + CONFIRM_TIMEOUT_US;
         let chance = &mut self.hand_overs.chance;
         match is_confirmed && !chance.hits(200_000) {
             true => Some(tips.cloned()),

@@ -34,7 +34,10 @@ fn ownership_is_exclusive_and_assigned_by_system() {
     let moved = [(1, 1, true), (1, 2, false), (2, 2, true), (1, 1, true)];
     assert_eq!(broken(&chosen, &moved), "");
     assert_eq!(broken(&chosen, &[(1, 1, true), (2, 2, true)]), "one owner at a time");
-    assert_eq!(broken(&chosen, &[(1, 1, true), (1, 2, false), (1, 2, true)]), "owners are assigned");
+    assert_eq!(
+        broken(&chosen, &[(1, 1, true), (1, 2, false), (1, 2, true)]),
+        "owners are assigned"
+    );
     let both = [(1, 1), (1, 2), (2, 2)];
     let taken = [(1, 1, true), (1, 2, true), (2, 2, true)];
     assert_eq!(broken(&both, &taken), "one owner per epoch");

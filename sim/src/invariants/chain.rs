@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ledger_proof::transaction::{AppliedOperation, Transaction};
 use ledger_shard_core::apply::{CommandResult, ConditionFailure, NewBlock};
 use ledger_shard_core::command::WriteResult;
-use ledger_shard_core::command::record_checkpoint::CheckpointRefusal;
-use ledger_shard_core::command::system::{SystemRefusal, SystemResult};
+use ledger_shard_core::command::record_checkpoint::CheckpointRejection;
+use ledger_shard_core::command::system::{SystemRejection, SystemResult};
 use ledger_shard_core::rows::{block_body_key, decode_body};
 use ledger_shard_core::view::{Family, RowWrite};
 use ledger_types::{Condition, Digest, Operation, Outcome, VaultRef};
@@ -141,7 +141,12 @@ impl Chain {
 
 impl Checker {
     /// Records a client's request to delete or purge a vault.
-    pub(crate) fn asked_to_end(&mut self, vault: VaultRef, ending: DeletionStep, now: Micros) {
+    pub(crate) fn record_deletion_request(
+        &mut self,
+        vault: VaultRef,
+        ending: DeletionStep,
+        now: Micros,
+    ) {
         let end = &mut self.chains.entry(vault).or_default().end;
         match ending {
             DeletionStep::Delete => {
@@ -298,7 +303,10 @@ impl Checker {
                     return wrong(format!("reported {place:?}, but is at {:?}", asked.placed));
                 }
                 if committed.height <= asked.floor {
-                    return wrong(format!("committed at height {}, but {} was already known", committed.height, asked.floor));
+                    return wrong(format!(
+                        "committed at height {}, but {} was already known",
+                        committed.height, asked.floor
+                    ));
                 }
                 committed.height
             }
@@ -311,7 +319,10 @@ impl Checker {
                 return match asked.placed {
                     Some(place) => wrong(format!("rejected, but is at {place:?}")),
                     None if chain.was(failure, asked.floor) => Ok(()),
-                    None => wrong(format!("rejected with a state not seen since height {}: {failure:?}", asked.floor)),
+                    None => wrong(format!(
+                        "rejected with a state not seen since height {}: {failure:?}",
+                        asked.floor
+                    )),
                 };
             }
             CommandResult::System(SystemResult::NamespaceCreated { namespace, .. }) => {
@@ -320,13 +331,13 @@ impl Checker {
                 }
                 namespace.0
             }
-            CommandResult::System(SystemResult::Refused(SystemRefusal::NamespaceNameTaken {
+            CommandResult::System(SystemResult::Refused(SystemRejection::NamespaceNameTaken {
                 namespace,
             })) if asked.may_be_logged => namespace.0,
             CommandResult::CheckpointRecorded if is_checkpoint && !asks_beyond(id) => {
                 return Ok(());
             }
-            CommandResult::CheckpointRefused(CheckpointRefusal::BeyondTip)
+            CommandResult::CheckpointRefused(CheckpointRejection::BeyondTip)
                 if is_checkpoint && asks_beyond(id) =>
             {
                 return Ok(());
@@ -370,7 +381,8 @@ fn apply_transaction(
 ) -> Result<(), String> {
     let number = transaction.actor.strip_prefix("request").and_then(|number| number.parse().ok());
     let asked = number.and_then(|number: usize| requests.get_mut(number));
-    let asked = asked.ok_or_else(|| format!("transaction from unknown actor {:?}", transaction.actor))?;
+    let asked =
+        asked.ok_or_else(|| format!("transaction from unknown actor {:?}", transaction.actor))?;
     if let Some(before) = asked.placed {
         return Err(format!("{} is at {before:?} and at {place:?}", transaction.actor));
     }

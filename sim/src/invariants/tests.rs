@@ -250,7 +250,10 @@ fn responses_are_checked_against_the_chain() {
         "correct responses",
         "not in the chain"
     );
-    assert_eq!(name(checker.answered(&asked(Some((4, 0)), 0), 0, &reported(3))), "correct responses");
+    assert_eq!(
+        name(checker.answered(&asked(Some((4, 0)), 0), 0, &reported(3))),
+        "correct responses"
+    );
     assert_eq!(
         name(checker.answered(&asked(Some((3, 0)), 3), 0, &reported(3))),
         "correct responses",
@@ -258,7 +261,10 @@ fn responses_are_checked_against_the_chain() {
     );
     let last = CommandResult::Write(WriteResult::SequenceDuplicate { last: 7 });
     assert_eq!(name(checker.answered(&asked(None, 0), 0, &last)), "correct responses");
-    assert_eq!(name(checker.answered(&asked(None, 0), 0, &CommandResult::UnknownVault)), "correct responses");
+    assert_eq!(
+        name(checker.answered(&asked(None, 0), 0, &CommandResult::UnknownVault)),
+        "correct responses"
+    );
     assert_eq!(name(checker.answered(&asked(Some((3, 0)), 2), 0, &reported(3))), "");
     assert_eq!(checker.known_height(VaultRef::new(1, 0)), 3);
     assert_eq!(name(checker.read(&asked(None, 3), 2, None)), "fresh reads");
@@ -282,20 +288,32 @@ fn vault_deletion_is_requested_and_permanent() {
     };
     assert_eq!(name(checker.block(&block(0, 1), &[], &mut [])), "");
     // The deletion has not been requested yet.
-    assert_eq!(reported(&mut checker, None, false, &CommandResult::VaultDeleted), "correct responses");
+    assert_eq!(
+        reported(&mut checker, None, false, &CommandResult::VaultDeleted),
+        "correct responses"
+    );
     let mut checker = Checker::new(false);
     assert_eq!(name(checker.block(&block(0, 1), &[], &mut [])), "");
-    checker.asked_to_end(vault, DeletionStep::Purge, 5);
+    checker.record_deletion_request(vault, DeletionStep::Purge, 5);
     assert_eq!(reported(&mut checker, purge, false, &CommandResult::VaultNotDeleted), "");
-    assert_eq!(reported(&mut checker, None, false, &CommandResult::VaultNotDeleted), "correct responses");
+    assert_eq!(
+        reported(&mut checker, None, false, &CommandResult::VaultNotDeleted),
+        "correct responses"
+    );
     assert!(!checker.may_be_purged(vault), "it is not deleted");
-    checker.asked_to_end(vault, DeletionStep::Delete, 7);
+    checker.record_deletion_request(vault, DeletionStep::Delete, 7);
     assert_eq!(checker.delete_asked(vault), Some(7));
     assert_eq!(reported(&mut checker, None, false, &CommandResult::VaultDeleted), "");
     assert_eq!(reported(&mut checker, delete, true, &CommandResult::VaultDeleted), "");
     assert!(checker.is_ended(vault) && checker.may_be_purged(vault) && !checker.is_purged(vault));
-    assert_eq!(reported(&mut checker, purge, true, &CommandResult::VaultNotDeleted), "correct responses");
-    assert_eq!(reported(&mut checker, None, true, &CommandResult::CheckpointRecorded), "correct responses");
+    assert_eq!(
+        reported(&mut checker, purge, true, &CommandResult::VaultNotDeleted),
+        "correct responses"
+    );
+    assert_eq!(
+        reported(&mut checker, None, true, &CommandResult::CheckpointRecorded),
+        "correct responses"
+    );
     assert_eq!(name(checker.block(&block(1, 1), &[], &mut [])), "no blocks after deletion");
     assert_eq!(name(checker.block(&block(0, 1), &[], &mut [])), "", "another replica seals it");
     assert_eq!(reported(&mut checker, purge, true, &CommandResult::VaultPurged), "");

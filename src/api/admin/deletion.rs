@@ -41,7 +41,7 @@ impl Api {
             Ok(v1::DeleteVaultResponse { deleted_at: Some(times::timestamp(deleted_at_ns)) })
         };
         let deleted = call.serve(method::DELETE_VAULT, VaultRef::SYSTEM, message, local).await;
-        deleted.map_err(|failure| failure.or_ask_again(NOT_CONFIRMED))
+        deleted.map_err(|failure| failure.into_retryable(NOT_CONFIRMED))
     }
 
     pub(crate) async fn delete_namespace(
@@ -56,7 +56,7 @@ impl Api {
             Ok(v1::DeleteNamespaceResponse { deleted_at: Some(times::timestamp(deleted_at_ns)) })
         };
         let deleted = call.serve(method::DELETE_NAMESPACE, VaultRef::SYSTEM, message, local).await;
-        deleted.map_err(|failure| failure.or_ask_again(NOT_CONFIRMED))
+        deleted.map_err(|failure| failure.into_retryable(NOT_CONFIRMED))
     }
 }
 
@@ -86,8 +86,8 @@ async fn wait_for_shard(call: &Call, vault: VaultRef) -> Result<(), Failure> {
     };
     match cache.wait_until(time, is_ended).await {
         true => Ok(()),
-        false => {
-            Err(Failure::not_ready("the vault's shard has not confirmed the deletion yet; retry the request"))
-        }
+        false => Err(Failure::not_ready(
+            "the vault's shard has not confirmed the deletion yet; retry the request",
+        )),
     }
 }

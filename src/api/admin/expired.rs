@@ -28,7 +28,8 @@ const VAULTS_AT_A_TIME: usize = 8;
 const STEP: usize = 1024;
 
 /// The error message when clock skew prevents expiry.
-const CLOCKS_DIFFER: &str = "the clock of the vault's leader is skewed relative to a majority of nodes";
+const CLOCKS_DIFFER: &str =
+    "the clock of the vault's leader is skewed relative to a majority of nodes";
 
 /// What a request covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,7 +82,9 @@ impl Api {
         let until = Instant::now() + in_time(call)?;
         let permit = tokio::time::timeout_at(until.into(), self.removals.acquire());
         let _permit = match permit.await {
-            Ok(permit) => permit.map_err(|_| Failure::Internal("the expiry semaphore is closed"))?,
+            Ok(permit) => {
+                permit.map_err(|_| Failure::Internal("the expiry semaphore is closed"))?
+            }
             Err(_) => return Err(Failure::Deadline),
         };
         call.barrier(owner.shard).await?;
@@ -176,8 +179,7 @@ impl Tally {
 
     fn answer(self) -> v1::ForceGcResponse {
         let Tally { removed, scanned, unfinished, why } = self;
-        let mut message =
-            format!("{removed} expired entities removed, {scanned} vaults scanned");
+        let mut message = format!("{removed} expired entities removed, {scanned} vaults scanned");
         if let Some(why) = why {
             write!(message, "; {unfinished} incomplete, retry the request: {why}")
                 .expect("writing to a String cannot fail");
@@ -200,7 +202,7 @@ async fn forward_whole(
         Place::There(remote) => call
             .forward(method::FORCE_GC, remote, message)
             .await
-            .map_err(|failure| failure.or_ask_again("the removal is not confirmed")),
+            .map_err(|failure| failure.into_retryable("the removal is not confirmed")),
         Place::Here(_) => Err(Failure::not_ready("the local copy of the metadata is incomplete")),
     }
 }
@@ -236,14 +238,16 @@ fn kept_failure(call: &Call, owner: Owner, reason: StopReason) -> Failure {
         StopReason::Clocks => Failure::not_ready(CLOCKS_DIFFER),
         StopReason::Query(error) => query_failure(error),
         StopReason::Refused(refusal) => {
-            call.refused(owner.shard, refusal).or_ask_again("the removal is not confirmed")
+            call.refused(owner.shard, refusal).into_retryable("the removal is not confirmed")
         }
         StopReason::Answered(CommandResult::WrongShard { owner_epoch }) => {
             Failure::WrongShard { owner_epoch }
         }
         StopReason::Answered(CommandResult::UnknownVault) => Failure::UnknownVault(owner.vault),
         StopReason::Answered(CommandResult::VaultDeleted) => Failure::deleted(owner.vault),
-        StopReason::Answered(_) => Failure::Internal("unexpected result type for an expiry command"),
+        StopReason::Answered(_) => {
+            Failure::Internal("unexpected result type for an expiry command")
+        }
     }
 }
 
@@ -297,8 +301,6 @@ mod tests {
             (reported.success, reported.expired_count, reported.vaults_scanned),
             (false, 2, 1)
         );
-        assert!(
-            reported.message.contains("2 incomplete") && reported.message.ends_with("half")
-        );
+        assert!(reported.message.contains("2 incomplete") && reported.message.ends_with("half"));
     }
 }

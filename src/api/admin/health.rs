@@ -78,7 +78,7 @@ impl Health for Api {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let place = self.place_to_watch(Some(ClientAddress::of(request.extensions())))?;
+        let place = self.acquire_watch_permit(Some(ClientAddress::of(request.extensions())))?;
         let service = request.into_inner().service;
         let api = self.clone();
         let (sender, receiver) = mpsc::channel(1);

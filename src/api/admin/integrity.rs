@@ -35,7 +35,9 @@ impl Api {
                 Place::There(remote) => call
                     .forward(method::CHECK_INTEGRITY, remote, message)
                     .await
-                    .map_err(|failure| failure.or_ask_again("the response to the integrity check was lost")),
+                    .map_err(|failure| {
+                        failure.into_retryable("the response to the integrity check was lost")
+                    }),
                 Place::Here(_) => Err(no_state()),
             };
         }
@@ -55,7 +57,8 @@ impl Api {
             let report = integrity::check(&view, vault, is_full, &|| Instant::now() < until);
             report.map_err(check_failure)
         });
-        let report = checking.await.map_err(|_| Failure::Internal("the integrity check task failed"))??;
+        let report =
+            checking.await.map_err(|_| Failure::Internal("the integrity check task failed"))??;
         let shard = report.row.owner;
         Ok(call.answer(shard, answer_of(&call.context, vault, report)))
     }

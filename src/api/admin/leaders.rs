@@ -11,17 +11,17 @@ use ledger_proto::v1;
 use ledger_types::{NodeId, ShardId, VaultRef};
 use tonic::{Request, Response};
 
-use crate::api::reads::watch::{WatchSource, in_time, open_watch, spawn_answers};
+use crate::api::reads::watch::{WatchSource, in_time, open_watch, spawn_responses};
 use crate::api::service::Api;
 use crate::context::NodeContext;
 use crate::error::Failure;
-use crate::listener::answer_channel::AnswerSender;
-use crate::listener::places::{AnswerStream, held};
+use crate::listener::answer_channel::ResponseSender;
+use crate::listener::places::{ResponseStream, held};
 use crate::routing::{Call, Owner, relayed};
 use crate::shards::vault_contact::VaultContact;
 
 /// Leaders streamed to one client.
-pub(super) type LeaderStream = AnswerStream<v1::LeaderUpdate>;
+pub(super) type LeaderStream = ResponseStream<v1::LeaderUpdate>;
 
 /// How long a client should cache a leader. A stale one only costs a forwarded request.
 const LEADER_TTL_S: u32 = 30;
@@ -103,10 +103,10 @@ impl Api {
             WatchSource::Local { owner, .. } => owner,
         };
         let api = self.clone();
-        let follow = async move |call: Call, answers: AnswerSender<_>| {
+        let follow = async move |call: Call, answers: ResponseSender<_>| {
             api.follow_leader(&call, owner, &answers).await
         };
-        Ok(call.answer(owner.shard, held(spawn_answers(&call, &extensions, follow), place)))
+        Ok(call.answer(owner.shard, held(spawn_responses(&call, &extensions, follow), place)))
     }
 
     /// Sends until the client disconnects or stops reading, the vault moves away, quorum contact is lost, or the node
@@ -115,7 +115,7 @@ impl Api {
         &self,
         call: &Call,
         owner: Owner,
-        answers: &AnswerSender<v1::LeaderUpdate>,
+        answers: &ResponseSender<v1::LeaderUpdate>,
     ) -> Result<(), Failure> {
         let mut drained = pin!(self.slot.drained());
         let mut changes = call.context.signing.access.leader_changes.subscribe();

@@ -43,7 +43,9 @@ impl Api {
     ) -> Result<Response<v1::GetNamespaceResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
         let wanted = match message.lookup {
-            None => return Err(Failure::field("lookup", "either namespace_id or name must be set")),
+            None => {
+                return Err(Failure::field("lookup", "either namespace_id or name must be set"));
+            }
             Some(Lookup::NamespaceId(id)) => NamespaceSelector::Id(ids::namespace(Some(id))?),
             Some(Lookup::Name(name)) => NamespaceSelector::Name(ids::namespace_name(name)?),
         };

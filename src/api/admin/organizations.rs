@@ -97,9 +97,9 @@ impl Api {
         let local = |owner| create(&call, owner, &command);
         let made = call.serve(method::CREATE_ORGANIZATION, VaultRef::SYSTEM, message, local).await;
         match id {
-            Some(_) => {
-                made.map_err(|failure| failure.or_ask_again("the creation of the organization is not confirmed"))
-            }
+            Some(_) => made.map_err(|failure| {
+                failure.into_retryable("the creation of the organization is not confirmed")
+            }),
             None => made,
         }
     }
@@ -184,7 +184,7 @@ methods! {
         let is_repeatable = request.get_ref().slug.is_some();
         let made = self.create_vault(request).await;
         Ok(match is_repeatable {
-            true => made.map_err(|failure| failure.or_ask_again("the creation of the vault is not confirmed")),
+            true => made.map_err(|failure| failure.into_retryable("the creation of the vault is not confirmed")),
             false => made,
         }?)
     }
@@ -207,7 +207,8 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::writable_vault_ref(message.namespace_id, message.vault_id)?;
         if vault.vault == VaultId(0) {
-            let problem = "vault 0 holds the namespace's own entities and always retains its full history";
+            let problem =
+                "vault 0 holds the namespace's own entities and always retains its full history";
             return Err(Failure::field("vault_id", problem));
         }
         let policy = message.retention_policy.as_ref();

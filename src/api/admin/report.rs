@@ -25,7 +25,7 @@ use crate::cluster::hand_over::stalled_vaults;
 use crate::context::{NodeContext, Stage};
 use crate::error::Failure;
 use crate::limits::latest::Latest;
-use crate::routing::{AnswerLimit, Deadline, fitting_items};
+use crate::routing::{Deadline, ResponseLimit, fitting_items};
 
 /// Connect timeout of the reachability probe.
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(250);
@@ -44,7 +44,7 @@ impl Api {
         let (metadata, _, message) = request.into_parts();
         Deadline::of(&metadata)?;
         // Shards get half of the page, because the response also lists all nodes.
-        let page_bytes = AnswerLimit::of(&metadata)?.page_bytes() / 2;
+        let page_bytes = ResponseLimit::of(&metadata)?.page_bytes() / 2;
         let items_max = reads::page_items("page_size", message.page_size.unwrap_or(0))?;
         let node = Some(self.node_summary());
         let Some(context) = self.slot.peek() else {

@@ -40,7 +40,8 @@ impl Api {
         });
         let local = |owner| place_here(&call, owner, &command);
         let restored = call.serve(method::RESTORE_VAULT, VaultRef::SYSTEM, message, local).await;
-        restored.map_err(|failure| failure.or_ask_again("the creation of the vault is not confirmed"))
+        restored
+            .map_err(|failure| failure.into_retryable("the creation of the vault is not confirmed"))
     }
 
     pub(crate) async fn restore_blocks(
@@ -56,7 +57,8 @@ impl Api {
         let end = message.end.as_ref().map(end).transpose()?;
         let local = |owner| restore_here(&call, owner, &blocks, end.as_deref());
         let restored = call.serve(method::RESTORE_BLOCKS, vault, message, local).await;
-        restored.map_err(|failure| failure.or_ask_again("the restore of the blocks is not confirmed"))
+        restored
+            .map_err(|failure| failure.into_retryable("the restore of the blocks is not confirmed"))
     }
 }
 
@@ -97,7 +99,12 @@ async fn restore_here(
     // Log epoch 0 means that the vault does not come from a snapshot.
     let entity = match call.context.directory.copy.vault(owner.vault) {
         VaultLookup::Known(entity) if entity.log_epoch > 0 => entity,
-        _ => return Err(Failure::field("vault_id", "vault_id does not refer to a vault that is being restored")),
+        _ => {
+            return Err(Failure::field(
+                "vault_id",
+                "vault_id does not refer to a vault that is being restored",
+            ));
+        }
     };
     let body = RestoreBlocks::with_encoded(entity.log_epoch, entity.retention_blocks, blocks);
     let mut progress = restored(call.propose(owner, CommandKind::RestoreBlocks, &body).await?)?;

@@ -11,7 +11,7 @@ use ledger_proto::convert::{Consistency, ids};
 use ledger_proto::method;
 use ledger_proto::v1;
 use ledger_router::Reach;
-use ledger_shard::{VaultRow, stand_back};
+use ledger_shard::{VaultRow, lower_thread_priority};
 use ledger_types::VaultRef;
 use tonic::{Request, Response};
 
@@ -33,10 +33,11 @@ impl Api {
         let owner = match call.place(vault, Reach::AnyReplica, 0).await? {
             Place::Here(owner) => owner,
             Place::There(remote) => {
-                return call
-                    .forward(method::CREATE_SNAPSHOT, remote, message)
-                    .await
-                    .map_err(|failure| failure.or_ask_again("the response to the snapshot request was lost"));
+                return call.forward(method::CREATE_SNAPSHOT, remote, message).await.map_err(
+                    |failure| {
+                        failure.into_retryable("the response to the snapshot request was lost")
+                    },
+                );
             }
         };
         call.owned_row(owner)?;
@@ -100,7 +101,7 @@ fn write_blocking(
     let identity = &context.identity;
     let writer = Writer { cluster: &identity.domain, node: &identity.name };
     let write = || {
-        stand_back();
+        lower_thread_priority();
         context.vault_snapshots.create(&context.reader, vault, writer, &go_on)
     };
     std::thread::scope(|scope| scope.spawn(write).join()).expect("writing does not panic")

@@ -10,13 +10,13 @@ use ledger_proof::system_entity::{
 use ledger_proto::convert::block::wire_header;
 use ledger_proto::convert::{Consistency, ids, reads};
 use ledger_proto::{method, v1};
-use ledger_router::planner::PlanRefusal;
+use ledger_router::planner::PlanBlocker;
 use ledger_router::{Directory, Reach, VaultLookup};
 use ledger_shard::query::PAGE_ROWS_MAX;
 use ledger_shard::system::Retention;
 use ledger_shard::system::entity::{REPLICATION_FACTOR_KEY, SettingEntity};
 use ledger_shard::{
-    CommandKind, CommandResult, CreateVault, QueryError, SystemCommand, SystemRefusal,
+    CommandKind, CommandResult, CreateVault, QueryError, SystemCommand, SystemRejection,
     SystemResult, VaultRow, VaultStatus,
 };
 use ledger_types::limits::PAGE_ITEMS_MAX;
@@ -107,7 +107,9 @@ pub(crate) async fn make_chosen(call: &Call, vault: VaultRef) -> Result<(), Fail
     };
     match made {
         // Creation is idempotent, so an unknown outcome is retryable.
-        Err(Failure::OutcomeUnknown) => Err(Failure::not_ready("the creation of the vault is not confirmed")),
+        Err(Failure::OutcomeUnknown) => {
+            Err(Failure::not_ready("the creation of the vault is not confirmed"))
+        }
         made => made,
     }
 }
@@ -126,28 +128,28 @@ pub(crate) async fn change_directory(
     }
 }
 
-fn refused(refusal: SystemRefusal) -> Failure {
+fn refused(refusal: SystemRejection) -> Failure {
     match refusal {
-        SystemRefusal::NamespaceNameTaken { .. } | SystemRefusal::NamespaceIdTaken { .. } => {
+        SystemRejection::NamespaceNameTaken { .. } | SystemRejection::NamespaceIdTaken { .. } => {
             Failure::NameTaken(refusal.to_string())
         }
-        SystemRefusal::UnknownNamespace { .. } => Failure::UnknownNamespace,
-        SystemRefusal::NamespaceDeleted { .. } => Failure::DeletedNamespace,
-        SystemRefusal::UnknownVault { vault } => Failure::UnknownVault(vault),
-        SystemRefusal::VaultDeleted { vault } => Failure::DeletedVault(vault),
-        SystemRefusal::UnknownShard { .. } => Failure::field("shard_id", refusal.to_string()),
-        SystemRefusal::VaultExists { .. } => Failure::field("vault_id", refusal.to_string()),
-        SystemRefusal::OtherNamespaceName { .. } => Failure::field("name", refusal.to_string()),
-        SystemRefusal::NamespaceNotEmpty { vaults, .. } => Failure::NamespaceNotEmpty { vaults },
-        SystemRefusal::LastNode => PlanRefusal::LastNode.into(),
-        SystemRefusal::UnknownNode { node } => PlanRefusal::UnknownNode { node }.into(),
-        SystemRefusal::NodeRemoved { node } => PlanRefusal::NodeRemoved { node }.into(),
-        SystemRefusal::NoGrant | SystemRefusal::NoAdmin | SystemRefusal::TooManyGrants { .. } => {
-            Failure::AccessRefused(refusal.to_string())
-        }
-        SystemRefusal::LogEpochTooHigh { .. } => Failure::field("log_epoch", refusal.to_string()),
-        SystemRefusal::TooManyChanges { .. } => Failure::field("request", refusal.to_string()),
-        SystemRefusal::IdsExhausted => Failure::Internal("all IDs are exhausted"),
+        SystemRejection::UnknownNamespace { .. } => Failure::UnknownNamespace,
+        SystemRejection::NamespaceDeleted { .. } => Failure::DeletedNamespace,
+        SystemRejection::UnknownVault { vault } => Failure::UnknownVault(vault),
+        SystemRejection::VaultDeleted { vault } => Failure::DeletedVault(vault),
+        SystemRejection::UnknownShard { .. } => Failure::field("shard_id", refusal.to_string()),
+        SystemRejection::VaultExists { .. } => Failure::field("vault_id", refusal.to_string()),
+        SystemRejection::OtherNamespaceName { .. } => Failure::field("name", refusal.to_string()),
+        SystemRejection::NamespaceNotEmpty { vaults, .. } => Failure::NamespaceNotEmpty { vaults },
+        SystemRejection::LastNode => PlanBlocker::LastNode.into(),
+        SystemRejection::UnknownNode { node } => PlanBlocker::UnknownNode { node }.into(),
+        SystemRejection::NodeRemoved { node } => PlanBlocker::NodeRemoved { node }.into(),
+        SystemRejection::NoGrant
+        | SystemRejection::NoAdmin
+        | SystemRejection::TooManyGrants { .. } => Failure::AccessRefused(refusal.to_string()),
+        SystemRejection::LogEpochTooHigh { .. } => Failure::field("log_epoch", refusal.to_string()),
+        SystemRejection::TooManyChanges { .. } => Failure::field("request", refusal.to_string()),
+        SystemRejection::IdsExhausted => Failure::Internal("all IDs are exhausted"),
         _ => Failure::not_ready(refusal.to_string()),
     }
 }
@@ -162,7 +164,8 @@ impl Api {
         let retention = retention(message.retention_policy.as_ref())?;
         let vault = chosen_vault(message.vault_id, message.slug)?;
         if !message.initial_nodes.is_empty() {
-            let problem = "initial_nodes must be empty: a vault is placed on the nodes of its shard";
+            let problem =
+                "initial_nodes must be empty: a vault is placed on the nodes of its shard";
             return Err(Failure::field("initial_nodes", problem));
         }
         let replication_factor = message.replication_factor;
@@ -393,7 +396,8 @@ fn check_replication_factor(context: &NodeContext, wanted: u32) -> Result<(), Fa
         return Ok(());
     }
     let setting = setting.map_or_else(String::new, |setting| format!(" or {setting}"));
-    let problem = format!("replication_factor must be 0{setting}: replication is configured per shard");
+    let problem =
+        format!("replication_factor must be 0{setting}: replication is configured per shard");
     Err(Failure::field("replication_factor", problem))
 }
 
@@ -403,14 +407,21 @@ fn chosen_vault(
     slug: Option<v1::VaultId>,
 ) -> Result<Option<VaultId>, Failure> {
     let (field, wire) = match (vault_id, slug) {
-        (Some(_), Some(_)) => return Err(Failure::field("slug", "slug and vault_id are both set; set only one of them")),
+        (Some(_), Some(_)) => {
+            return Err(Failure::field(
+                "slug",
+                "slug and vault_id are both set; set only one of them",
+            ));
+        }
         (None, Some(_)) => ("slug", slug),
         (_, None) => ("vault_id", vault_id),
     };
     match wire {
         None => Ok(None),
         Some(_) => match ids::vault(wire)? {
-            VaultId(0) => Err(Failure::field(field, "vault 0 is reserved for the namespace's own entities")),
+            VaultId(0) => {
+                Err(Failure::field(field, "vault 0 is reserved for the namespace's own entities"))
+            }
             vault => Ok(Some(vault)),
         },
     }
@@ -535,19 +546,19 @@ mod tests {
     #[test]
     fn metadata_rejections_map_to_matching_failures() {
         let namespace = NamespaceId(4);
-        let taken = refused(SystemRefusal::NamespaceNameTaken { namespace });
+        let taken = refused(SystemRejection::NamespaceNameTaken { namespace });
         assert!(matches!(taken, Failure::NameTaken(_)));
-        let unknown = refused(SystemRefusal::UnknownNamespace { namespace });
+        let unknown = refused(SystemRejection::UnknownNamespace { namespace });
         assert!(matches!(unknown, Failure::UnknownNamespace));
-        let early = refused(SystemRefusal::NotBootstrapped);
+        let early = refused(SystemRejection::NotBootstrapped);
         assert!(matches!(early, Failure::NotReady { .. }));
-        let shard = refused(SystemRefusal::UnknownShard { shard: ShardId(9) });
+        let shard = refused(SystemRejection::UnknownShard { shard: ShardId(9) });
         assert!(matches!(shard, Failure::Field { .. }));
         let node = NodeId(9);
         for (refusal, expected) in [
-            (SystemRefusal::LastNode, PlanRefusal::LastNode),
-            (SystemRefusal::UnknownNode { node }, PlanRefusal::UnknownNode { node }),
-            (SystemRefusal::NodeRemoved { node }, PlanRefusal::NodeRemoved { node }),
+            (SystemRejection::LastNode, PlanBlocker::LastNode),
+            (SystemRejection::UnknownNode { node }, PlanBlocker::UnknownNode { node }),
+            (SystemRejection::NodeRemoved { node }, PlanBlocker::NodeRemoved { node }),
         ] {
             let found = refused(refusal);
             assert!(matches!(&found, Failure::ChangeRefused(one) if *one == expected), "{found:?}");

@@ -49,7 +49,9 @@ pub(super) async fn begin(
     if !wanted.dry_run {
         transit = match change(call, &SystemCommand::BeginRelocation(begin)).await? {
             Ok(SystemResult::RelocationBegun { transit }) => Some(transit),
-            Ok(_) => return Err(Failure::Internal("unexpected result type for starting a relocation")),
+            Ok(_) => {
+                return Err(Failure::Internal("unexpected result type for starting a relocation"));
+            }
             Err(obstacle) => return Ok(answer(source, first_epoch, Duration::ZERO, obstacle)),
         };
     }

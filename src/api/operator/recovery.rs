@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ledger_proto::method;
 use ledger_proto::v1;
-use ledger_router::planner::PlanRefusal;
+use ledger_router::planner::PlanBlocker;
 use ledger_shard::system::{Keeper, RecoverQuorum};
 use ledger_shard::{SystemCommand, VaultRow};
 use ledger_types::{NodeId, ShardId, VaultRef};
@@ -20,25 +20,25 @@ use crate::api::admin::vaults::change_directory;
 use crate::api::service::Api;
 use crate::cluster::quorum_recovery::{LostShard, Survivor, lost_shards, recover_directory};
 use crate::error::Failure;
-use crate::listener::places::is_from_here;
+use crate::listener::places::is_from_local_host;
 use crate::membership::gone_after;
 use crate::routing::{Call, Owner, query_failure};
 
 /// Timeout for the local metadata to catch up with the committed state.
-const DIRECTORY_TIME_MAX: Duration = Duration::from_secs(1);
+const METADATA_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Api {
     pub(crate) async fn recover_quorum(
         &self,
         request: Request<v1::RecoverQuorumRequest>,
     ) -> Result<Response<v1::RecoverQuorumResponse>, Failure> {
-        let is_from_here = is_from_here(request.extensions());
+        let is_from_local_host = is_from_local_host(request.extensions());
         let (call, message) = Call::begin(&self.slot, request)?;
         let lost = nodes(&message.node_ids)?;
         let is_confirmed = !message.cluster_id.is_empty();
         if is_confirmed {
             check_cluster(&call, &message.cluster_id)?;
-            check_place(is_from_here || call.forwarder.is_some())?;
+            check_place(is_from_local_host || call.forwarder.is_some())?;
         }
         let local = |owner| recover_here(&call, owner, &lost, is_confirmed);
         call.serve(method::RECOVER_QUORUM, VaultRef::SYSTEM, message, local).await
@@ -48,11 +48,11 @@ impl Api {
         &self,
         request: Request<v1::RecoverDirectoryRequest>,
     ) -> Result<Response<v1::RecoverDirectoryResponse>, Failure> {
-        let is_from_here = is_from_here(request.extensions());
+        let is_from_local_host = is_from_local_host(request.extensions());
         let (call, message) = Call::begin(&self.slot, request)?;
         let lost = nodes(&message.node_ids)?;
         check_cluster(&call, &message.cluster_id)?;
-        check_place(is_from_here)?;
+        check_place(is_from_local_host)?;
         let left = call.deadline.check()?;
         let (access, peers) = (&call.context.signing.access, &call.context.peers);
         let recovering = timeout(left, recover_directory(access, peers, &lost));
@@ -73,7 +73,7 @@ fn check_cluster(call: &Call, cluster_id: &str) -> Result<(), Failure> {
 /// Errors unless the caller is on a node's host. Otherwise any client that can reach the port could cause a split brain
 /// during a network partition.
 fn check_place(is_on_a_node: bool) -> Result<(), Failure> {
-    if is_on_a_node { Ok(()) } else { Err(PlanRefusal::RemoteRequest.into()) }
+    if is_on_a_node { Ok(()) } else { Err(PlanBlocker::RemoteRequest.into()) }
 }
 
 async fn recover_here(
@@ -86,11 +86,11 @@ async fn recover_here(
     let tip = current_directory(call).await?;
     for &node in lost {
         let Some(entity) = context.directory.copy.node(node) else {
-            return Err(PlanRefusal::UnknownNode { node }.into());
+            return Err(PlanBlocker::UnknownNode { node }.into());
         };
         let is_own = node == context.identity.node;
         if is_own || context.peers.silent_for(entity.store_id) < gone_after() {
-            return Err(PlanRefusal::NodeAlive { node }.into());
+            return Err(PlanBlocker::NodeAlive { node }.into());
         }
     }
     let shards = lost_shards(access, lost).await?;
@@ -111,7 +111,7 @@ async fn recover_here(
 /// Waits until this node's copy of the metadata includes everything that is committed, and returns the tip.
 async fn current_directory(call: &Call) -> Result<VaultRow, Failure> {
     let tip = call.context.reader.tip(VaultRef::SYSTEM).map_err(query_failure)?;
-    match call.context.directory.wait_revision(tip.height, DIRECTORY_TIME_MAX).await {
+    match call.context.directory.wait_revision(tip.height, METADATA_WAIT_TIMEOUT).await {
         true => Ok(tip),
         false => Err(Failure::not_ready("the local copy of the metadata is stale")),
     }

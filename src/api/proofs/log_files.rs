@@ -240,5 +240,7 @@ fn no_bundle() -> Failure {
 
 /// The voters of `_system` may have just changed, in which case the next bundle will list them.
 fn unproved(error: &dyn std::fmt::Display) -> Failure {
-    Failure::not_ready(format!("failed to verify the voters against the local trust bundle: {error}"))
+    Failure::not_ready(format!(
+        "failed to verify the voters against the local trust bundle: {error}"
+    ))
 }

@@ -11,7 +11,7 @@ use ledger_shard::{StoredBlock, VaultRow};
 use ledger_types::{Digest, VaultRef};
 use tonic::{Request, Response};
 
-use super::verified::size_over;
+use super::verified::covering_size;
 use crate::api::reads::read::blocking;
 use crate::api::service::Api;
 use crate::error::Failure;
@@ -41,7 +41,9 @@ impl ReceiptQuery {
                 TransactionChoice::Id(ids::transaction("tx_id", Some(tx_id))?)
             }
             Some(Choice::TxIndex(index)) => TransactionChoice::Index(*index),
-            None => return Err(Failure::field("transaction", "either tx_id or tx_index must be set")),
+            None => {
+                return Err(Failure::field("transaction", "either tx_id or tx_index must be set"));
+            }
         };
         Ok(ReceiptQuery { vault, height, transaction, known_size: message.known_size })
     }
@@ -71,7 +73,7 @@ impl Api {
         owner: Owner,
         asked: ReceiptQuery,
     ) -> Result<v1::GetReceiptResponse, Failure> {
-        let size_min = size_over(asked.height, asked.known_size);
+        let size_min = covering_size(asked.height, asked.known_size);
         if call.owned_row(owner)?.log_size < size_min {
             self.wait_for_size(call, owner, size_min).await?;
         }
@@ -80,7 +82,7 @@ impl Api {
             let block = reader.block(asked.vault, asked.height).map_err(query_failure)?;
             find(block, asked.transaction)
         })?;
-        let signed = self.note_over(call, owner, size_min).await?;
+        let signed = self.checkpoint_covering(call, owner, size_min).await?;
         let (header, _) = reader.block_header(asked.vault, asked.height).map_err(query_failure)?;
         let size = signed.state.size;
         let header_path =
@@ -106,7 +108,10 @@ impl Api {
             return call.serve(method::GET_CONSISTENCY_PROOF, vault, message, local).await;
         };
         if to_size < from_size {
-            return Err(Failure::field("to_size", format!("to_size is below from_size {from_size}")));
+            return Err(Failure::field(
+                "to_size",
+                format!("to_size is below from_size {from_size}"),
+            ));
         }
         let height_min = to_size.saturating_sub(1);
         let freshness = Freshness { consistency: Consistency::Eventual, height_min };
@@ -129,7 +134,7 @@ impl Api {
         owner: Owner,
         from_size: u64,
     ) -> Result<v1::GetConsistencyProofResponse, Failure> {
-        let signed = self.note_over(call, owner, from_size).await?;
+        let signed = self.checkpoint_covering(call, owner, from_size).await?;
         let to_size = signed.state.size;
         let path = call.context.reader.consistency(owner.vault, from_size, to_size);
         let path = path.map_err(query_failure)?;

@@ -109,13 +109,15 @@ fn stored_link(call: &Call, number: u64) -> Result<Option<Vec<u8>>, Failure> {
 fn voter_sets(context: &NodeContext, shard: ShardId) -> Result<Vec<Vec<u8>>, Failure> {
     let directory = &context.directory.copy;
     let entity = directory.shard(shard);
-    let entity = entity.ok_or_else(|| Failure::not_ready("the shard is not in the local metadata yet"))?;
+    let entity =
+        entity.ok_or_else(|| Failure::not_ready("the shard is not in the local metadata yet"))?;
     let mut sets = Vec::new();
     for nodes in entity.voter_sets() {
         let mut voters = Vec::with_capacity(nodes.len());
         for node in nodes {
             let entity = directory.node(node);
-            let entity = entity.ok_or_else(|| Failure::not_ready("a voter is not in the local metadata"))?;
+            let entity =
+                entity.ok_or_else(|| Failure::not_ready("a voter is not in the local metadata"))?;
             voters.push((entity.name.clone(), entity.public_key));
         }
         sets.push(encode_voters(&voters));

@@ -47,15 +47,16 @@ pub(crate) fn check_heights(
     min_height: Option<u64>,
 ) -> Result<(), Failure> {
     match (at_height, min_height) {
-        (Some(_), Some(_)) => {
-            Err(Failure::field("at_height", "at_height and min_height are both set; set only one of them"))
-        }
+        (Some(_), Some(_)) => Err(Failure::field(
+            "at_height",
+            "at_height and min_height are both set; set only one of them",
+        )),
         _ => Ok(()),
     }
 }
 
 /// Returns the minimum checkpoint size that covers both `height` and the client's known size.
-pub(crate) fn size_over(height: u64, known_size: Option<u64>) -> u64 {
+pub(crate) fn covering_size(height: u64, known_size: Option<u64>) -> u64 {
     known_size.unwrap_or(0).max(height.saturating_add(1))
 }
 
@@ -98,7 +99,7 @@ impl Api {
     }
 
     /// A recent signed checkpoint that covers at least `size_min` blocks. Waits briefly if there are fewer.
-    pub(crate) async fn note_over(
+    pub(crate) async fn checkpoint_covering(
         &self,
         call: &Call,
         owner: Owner,
@@ -147,7 +148,7 @@ impl Api {
     ) -> Result<v1::VerifiedGetResponse, Failure> {
         let row = call.owned_row(owner)?;
         if asked.known_size.is_some_and(|size| size > row.log_size) || asked.height > row.height {
-            self.wait_for_size(call, owner, size_over(asked.height, asked.known_size)).await?;
+            self.wait_for_size(call, owner, covering_size(asked.height, asked.known_size)).await?;
         }
         if fresh == Consistency::Linearizable {
             call.fresh_row(owner, fresh).await?;
@@ -171,13 +172,13 @@ impl Api {
             call.fresh_row(owner, fresh).await?;
         }
         call.check_kept(owner, asked.height)?;
-        let size_min = size_over(asked.height, asked.known_size);
-        let signed = self.note_over(call, owner, size_min).await?;
+        let size_min = covering_size(asked.height, asked.known_size);
+        let signed = self.checkpoint_covering(call, owner, size_min).await?;
         let sizes = LogSizes { log_size: Some(signed.state.size), known_size: asked.known_size };
         let reader = &call.context.reader;
         let prove = || reader.prove_at(asked.vault, asked.height, &asked.keys, sizes);
         let work = || tokio::task::block_in_place(prove).map_err(query_failure);
-        let mut state = call.run_past_read(asked.vault, work).await?;
+        let mut state = call.run_historical_read(asked.vault, work).await?;
         if state_of(asked.vault, &state) != signed.state {
             // The vault's log was replaced between the checkpoint and the proof.
             return Err(Failure::WrongShard { owner_epoch: None });
@@ -376,8 +377,9 @@ pub(crate) fn block_proof(
     signed: &SignedCheckpoint,
     consistency: Option<ConsistencyProof>,
 ) -> Result<BlockProof, Failure> {
-    let header = BlockHeader::decode(&state.header)
-        .map_err(|error| Failure::Store(format!("failed to decode a stored block header: {error}")))?;
+    let header = BlockHeader::decode(&state.header).map_err(|error| {
+        Failure::Store(format!("failed to decode a stored block header: {error}"))
+    })?;
     let (note, header_path) = (signed.note.clone(), state.inclusion.clone());
     Ok(BlockProof { note, header, header_path, consistency })
 }
@@ -396,8 +398,8 @@ mod tests {
 
     #[test]
     fn checkpoint_size_covers_block_and_known_size() {
-        assert_eq!(size_over(4, None), 5);
-        assert_eq!(size_over(4, Some(9)), 9);
-        assert_eq!(size_over(u64::MAX, Some(9)), u64::MAX);
+        assert_eq!(covering_size(4, None), 5);
+        assert_eq!(covering_size(4, Some(9)), 9);
+        assert_eq!(covering_size(u64::MAX, Some(9)), u64::MAX);
     }
 }

@@ -12,7 +12,7 @@ use ledger_shard::{ListRequest, LogSizes, ProvedList, VaultRow};
 use ledger_types::VaultRef;
 use tonic::{Request, Response};
 
-use super::verified::{block_proof, check_heights, size_over, state_of};
+use super::verified::{block_proof, check_heights, covering_size, state_of};
 use crate::api::reads::lists::list_query;
 use crate::api::reads::page_token::{PageCursor, Query};
 use crate::api::reads::read::blocking;
@@ -49,7 +49,7 @@ impl VerifiedListQuery {
 
     /// The smallest number of blocks that the first page's signed checkpoint must cover.
     fn size_min(&self) -> u64 {
-        size_over(self.at_height.unwrap_or(self.min_height), self.known_size)
+        covering_size(self.at_height.unwrap_or(self.min_height), self.known_size)
     }
 
     /// Half of a page is for keys and records, half for values. The page ends when either is full.
@@ -77,7 +77,10 @@ impl Api {
             return call.serve(method::VERIFIED_LIST, asked.vault, message, local).await;
         };
         if asked.min_height > cursor.height {
-            return Err(Failure::field("min_height", "min_height is above the height of the page token"));
+            return Err(Failure::field(
+                "min_height",
+                "min_height is above the height of the page token",
+            ));
         }
         // Later pages need no signature, so any replica that has the height can serve them.
         let freshness = Freshness { consistency: Consistency::Eventual, height_min: cursor.height };
@@ -110,10 +113,10 @@ impl Api {
             Some(height) => call.check_kept(owner, height)?,
             None => size_min = size_min.max(call.owned_row(owner)?.log_size),
         }
-        let signed = self.note_over(call, owner, size_min).await?;
+        let signed = self.checkpoint_covering(call, owner, size_min).await?;
         let prove = || tokio::task::block_in_place(|| prove_first(call, asked, &signed));
         let proved = match asked.at_height {
-            Some(_) => call.run_past_read(asked.vault, prove).await,
+            Some(_) => call.run_historical_read(asked.vault, prove).await,
             None => prove(),
         };
         let ProvedList { mut state, list, values } = proved?;
@@ -136,7 +139,7 @@ impl Api {
         height: u64,
         list: &ListProof,
     ) -> String {
-        let Some(last) = list.goes_on_after(&asked.prefix) else { return String::new() };
+        let Some(last) = list.continuation_key(&asked.prefix) else { return String::new() };
         // The client decides what has expired.
         let cursor = PageCursor { height, time_seconds: 0, after: last.to_vec() };
         self.tokens(&call.context).seal(&asked.query(), &cursor)

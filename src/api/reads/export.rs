@@ -19,12 +19,12 @@ use super::read::{blocking, expiry_time_ns};
 use crate::api::service::Api;
 use crate::context::Stage;
 use crate::error::Failure;
-use crate::listener::answer_channel::{AnswerSender, answer_channel};
-use crate::listener::places::{AnswerStream, ClientAddress, held};
+use crate::listener::answer_channel::{ResponseSender, answer_channel};
+use crate::listener::places::{ClientAddress, ResponseStream, held};
 use crate::routing::{Call, Freshness, Owner, ReadPlace, query_failure, relayed};
 
 /// The chunks streamed to one client.
-pub(crate) type ExportChunks = AnswerStream<v1::ExportBulkResponse>;
+pub(crate) type ExportChunks = ResponseStream<v1::ExportBulkResponse>;
 
 /// Chunks that are read ahead of the client.
 const READ_AHEAD: usize = 1;
@@ -44,7 +44,10 @@ impl ExportSelection {
         let entities = !message.skip_entities;
         let relationships = !message.skip_relationships;
         if !entities && !relationships {
-            return Err(Failure::field("skip_relationships", "skip_entities and skip_relationships are both set, which leaves nothing to export"));
+            return Err(Failure::field(
+                "skip_relationships",
+                "skip_entities and skip_relationships are both set, which leaves nothing to export",
+            ));
         }
         Ok(ExportSelection { vault, entities, relationships })
     }
@@ -163,7 +166,7 @@ struct Export {
 
 impl Export {
     /// Sends chunks until the end, or until the client disconnects or the height is no longer available.
-    async fn run(mut self, chunks: AnswerSender<v1::ExportBulkResponse>) {
+    async fn run(mut self, chunks: ResponseSender<v1::ExportBulkResponse>) {
         while chunks.has_room().await {
             let began = Instant::now();
             let chunk = match self.api.slot.stage() {

@@ -19,7 +19,7 @@ use crate::error::Failure;
 use crate::routing::{Call, Freshness, ReadTarget, query_failure};
 
 /// The validated parameters of both reads.
-struct PastReadQuery {
+struct HistoricalReadQuery {
     vault: VaultRef,
     key: String,
     at_height: Option<u64>,
@@ -27,18 +27,18 @@ struct PastReadQuery {
     headers_after: Option<u64>,
 }
 
-impl PastReadQuery {
+impl HistoricalReadQuery {
     fn new(
         vault: VaultRef,
         key: String,
         at_height: Option<u64>,
         headers_after: Option<u64>,
-    ) -> Result<PastReadQuery, Failure> {
+    ) -> Result<HistoricalReadQuery, Failure> {
         let key = reads::key(key)?;
         if let (Some(after), Some(height)) = (headers_after, at_height) {
             check_run(after, height)?;
         }
-        Ok(PastReadQuery { vault, key, at_height, headers_after })
+        Ok(HistoricalReadQuery { vault, key, at_height, headers_after })
     }
 
     /// Any replica that has the height can serve the read. Without a height, it must have reached the trusted height.
@@ -76,7 +76,10 @@ fn headers_after(
 ) -> Result<Option<u64>, Failure> {
     let height = trusted_height.unwrap_or(0);
     if height > 0 && !include_chain_proof {
-        return Err(Failure::field("trusted_height", "trusted_height requires include_chain_proof"));
+        return Err(Failure::field(
+            "trusted_height",
+            "trusted_height requires include_chain_proof",
+        ));
     }
     Ok(include_chain_proof.then_some(height))
 }
@@ -85,7 +88,10 @@ fn headers_after(
 fn check_run(after: u64, last: u64) -> Result<(), Failure> {
     let field = "trusted_height";
     let count = last.checked_sub(after).ok_or_else(|| {
-        Failure::field(field, format!("trusted_height {after} is above the height of the read, {last}"))
+        Failure::field(
+            field,
+            format!("trusted_height {after} is above the height of the read, {last}"),
+        )
     })?;
     let max = CHAIN_HEADERS_MAX as u64;
     if count > max {
@@ -108,7 +114,7 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         let after = headers_after(message.include_chain_proof, message.trusted_height)?;
-        let asked = PastReadQuery::new(vault, message.key.clone(), message.at_height, after)?;
+        let asked = HistoricalReadQuery::new(vault, message.key.clone(), message.at_height, after)?;
         let local = |_: &VaultRow, _: &v1::VerifiedReadRequest| {
             let found = blocking(usize::MAX, || asked.find(&call))?;
             Ok(v1::VerifiedReadResponse {
@@ -129,10 +135,14 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         if message.at_height == 0 {
-            return Err(Failure::field("at_height", "at_height must be at least 1; the genesis block has no entities"));
+            return Err(Failure::field(
+                "at_height",
+                "at_height must be at least 1; the genesis block has no entities",
+            ));
         }
         let after = headers_after(message.include_chain_proof, message.trusted_height)?;
-        let asked = PastReadQuery::new(vault, message.key.clone(), Some(message.at_height), after)?;
+        let asked =
+            HistoricalReadQuery::new(vault, message.key.clone(), Some(message.at_height), after)?;
         let local = |_: &VaultRow, message: &v1::HistoricalReadRequest| {
             let found = blocking(usize::MAX, || asked.find(&call))?;
             let block_header = found.block_header.filter(|_| message.include_proof);

@@ -26,13 +26,13 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use crate::api::service::Api;
 use crate::context::Stage;
 use crate::error::Failure;
-use crate::listener::answer_channel::{AnswerSender, answer_channel};
-use crate::listener::places::{AnswerStream, ClientAddress, StreamPlace, held};
+use crate::listener::answer_channel::{ResponseSender, answer_channel};
+use crate::listener::places::{ClientAddress, ResponseStream, StreamPermit, held};
 use crate::routing::{Call, Deadline, Owner, ReadPlace, query_failure, relayed};
 use crate::shards::vault_contact::VaultContact;
 
 /// Announcements streamed to one client.
-pub(crate) type BlockStream = AnswerStream<v1::BlockAnnouncement>;
+pub(crate) type BlockStream = ResponseStream<v1::BlockAnnouncement>;
 
 /// Maximum responses queued for a slow client.
 const QUEUED_MAX: usize = 64;
@@ -99,7 +99,8 @@ impl Api {
         let validate = |message: &v1::WatchBlocksRequest| {
             let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
             if message.start_height == 0 {
-                let problem = "start_height must be at least 1: the genesis block 0 is not announced";
+                let problem =
+                    "start_height must be at least 1: the genesis block 0 is not announced";
                 return Err(Failure::field("start_height", problem));
             }
             Ok(Watch { vault, start_height: Some(message.start_height), content: BlockContent })
@@ -113,7 +114,7 @@ impl Api {
         method: Method<Q, T::Answer>,
         request: Request<Q>,
         validate: fn(&Q) -> Result<Watch<T>, Failure>,
-    ) -> Result<Response<AnswerStream<T::Answer>>, Failure> {
+    ) -> Result<Response<ResponseStream<T::Answer>>, Failure> {
         let (metadata, extensions, message) = request.into_parts();
         let call = Call::begin_with(&self.slot, metadata, &extensions, &message)?;
         let Watch { vault, start_height, content } = validate(&message)?;
@@ -126,7 +127,7 @@ impl Api {
         let follow = async move |call: Call, answers| {
             api.follow(&call, (owner, start_height), &content, &answers).await
         };
-        let answers = spawn_answers(&call, &extensions, follow);
+        let answers = spawn_responses(&call, &extensions, follow);
         let mut response = call.answer(owner.shard, held(answers, place));
         response.metadata_mut().insert(START_HEIGHT, start_height.into());
         Ok(response)
@@ -137,8 +138,8 @@ impl Api {
         &self,
         call: &Call,
         extensions: &Extensions,
-    ) -> Result<StreamPlace, Failure> {
-        self.place_to_watch(call.forwarder.is_none().then(|| ClientAddress::of(extensions)))
+    ) -> Result<StreamPermit, Failure> {
+        self.acquire_watch_permit(call.forwarder.is_none().then(|| ClientAddress::of(extensions)))
     }
 
     /// Sends until the client disconnects or stops reading, quorum contact is lost, or the node drains.
@@ -147,7 +148,7 @@ impl Api {
         call: &Call,
         (owner, from_height): (Owner, u64),
         content: &T,
-        answers: &AnswerSender<T::Answer>,
+        answers: &ResponseSender<T::Answer>,
     ) -> Result<(), Failure> {
         let (mut next, mut reported) = (from_height, Instant::now());
         // Subscribed before the tip is read, so that no block is missed.
@@ -242,7 +243,9 @@ pub(crate) async fn open_watch<Q: BoundedMessage + Clone, A: BoundedMessage>(
         };
         if !is_retried || call.is_forwarded || attempt == ATTEMPTS_MAX {
             // A watch has no side effects, so an unknown outcome is retryable.
-            return opened.map_err(|failure| failure.or_ask_again("failed to open the watch on any replica"));
+            return opened.map_err(|failure| {
+                failure.into_retryable("failed to open the watch on any replica")
+            });
         }
     }
 }
@@ -250,18 +253,21 @@ pub(crate) async fn open_watch<Q: BoundedMessage + Clone, A: BoundedMessage>(
 /// Returns the row of a watched vault. The vault's owner may change meanwhile, since its blocks stay in place.
 fn watched_row(call: &Call, owner: Owner) -> Result<VaultRow, Failure> {
     if call.context.signing.quarantine.holds(owner.vault) {
-        return Err(Failure::not_ready(format!("vault {} is in quarantine on this node", owner.vault)));
+        return Err(Failure::not_ready(format!(
+            "vault {} is in quarantine on this node",
+            owner.vault
+        )));
     }
     call.stale_row(owner)
 }
 
 /// Spawns a task that streams responses to the client of the request with these extensions. The task's error, if any,
 /// is the stream's last item.
-pub(crate) fn spawn_answers<A, F>(
+pub(crate) fn spawn_responses<A, F>(
     call: &Call,
     extensions: &Extensions,
-    follow: impl FnOnce(Call, AnswerSender<A>) -> F + Send + 'static,
-) -> AnswerStream<A>
+    follow: impl FnOnce(Call, ResponseSender<A>) -> F + Send + 'static,
+) -> ResponseStream<A>
 where
     A: BoundedMessage,
     F: Future<Output = Result<(), Failure>> + Send + 'static,

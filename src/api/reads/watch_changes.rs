@@ -18,11 +18,11 @@ use super::read::blocking;
 use super::watch::{Watch, WatchContent};
 use crate::api::service::Api;
 use crate::error::Failure;
-use crate::listener::places::AnswerStream;
+use crate::listener::places::ResponseStream;
 use crate::routing::{Call, query_failure};
 
 /// Changed keys and values streamed to one client.
-pub(crate) type ChangeStream = AnswerStream<v1::WatchChangesResponse>;
+pub(crate) type ChangeStream = ResponseStream<v1::WatchChangesResponse>;
 
 /// Approximate maximum size of the changes in one response. Far below any client's message limit, unless a single value
 /// is that large.
@@ -98,7 +98,8 @@ impl Api {
         let validate = |message: &v1::WatchChangesRequest| {
             let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
             if message.start_height == Some(0) {
-                let problem = "start_height must be at least 1: the genesis block 0 has no client changes";
+                let problem =
+                    "start_height must be at least 1: the genesis block 0 has no client changes";
                 return Err(Failure::field("start_height", problem));
             }
             let heartbeat = Duration::from_millis(heartbeat_ms(message.heartbeat_ms)?);

@@ -28,19 +28,19 @@ use super::write_stream::idle_time;
 use crate::api::service::Api;
 use crate::context::Stage;
 use crate::error::{Failure, of_transport};
-use crate::listener::places::{AnswerStream, ClientAddress, held};
+use crate::listener::places::{ClientAddress, ResponseStream, held};
 use crate::listener::window::Window;
 use crate::routing::{Call, Deadline, Owner, Place, query_failure};
 
 /// Progress reports streamed to one client.
-pub(crate) type ImportAnswers = AnswerStream<v1::ImportBulkResponse>;
+pub(crate) type ImportResponses = ResponseStream<v1::ImportBulkResponse>;
 
 /// Maximum responses queued for a slow client. Progress reports are cumulative.
 const QUEUED_MAX: usize = 16;
 /// How often an idle stream checks whether the node is still serving.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for the first message of a stream.
-const BEGIN_TIME_MAX: Duration = Duration::from_millis(DEADLINE_MS_DEFAULT);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(DEADLINE_MS_DEFAULT);
 
 /// Reading pauses once this many operations are in flight, because other writes to the vault queue behind them.
 const IN_FLIGHT_OPERATIONS_MAX: usize = 1000;
@@ -51,10 +51,10 @@ impl Api {
     pub(crate) async fn import_bulk(
         &self,
         request: Request<Chunks>,
-    ) -> Result<Response<ImportAnswers>, Failure> {
+    ) -> Result<Response<ImportResponses>, Failure> {
         let (metadata, extensions, mut chunks) = request.into_parts();
         let call = Call::begin_stream(&self.slot, metadata, &extensions)?
-            .until(Deadline::within(BEGIN_TIME_MAX));
+            .until(Deadline::within(FIRST_MESSAGE_TIMEOUT));
         let place = self.data_stream(&call, ClientAddress::of(&extensions))?;
         let remaining = call.deadline.check()?;
         let first = tokio::time::timeout(remaining, chunks.message()).await;
@@ -93,7 +93,7 @@ impl Api {
                     height: 0,
                     in_flight: VecDeque::new(),
                     window: Window::of(&extensions),
-                    rests_until: Instant::now(),
+                    cooldown_until: Instant::now(),
                     is_broken: false,
                     answers,
                 };
@@ -131,7 +131,7 @@ struct Import {
     in_flight: VecDeque<InFlightChunk>,
     window: Window,
     /// Rate limiting: no chunk is read before this time.
-    rests_until: Instant,
+    cooldown_until: Instant,
     /// True once a chunk has failed.
     is_broken: bool,
     answers: mpsc::Sender<Result<v1::ImportBulkResponse, Status>>,
@@ -157,7 +157,7 @@ impl Import {
         self.report().await?;
         let mut heard = Instant::now();
         while self.api.slot.stage() < Stage::Draining {
-            let rest = self.rests_until.saturating_duration_since(Instant::now());
+            let rest = self.cooldown_until.saturating_duration_since(Instant::now());
             let (rests, has_room) = (!rest.is_zero(), self.has_room());
             let pause = if rests { rest.min(POLL_INTERVAL) } else { POLL_INTERVAL };
             if rests || !self.in_flight.is_empty() {
@@ -182,7 +182,7 @@ impl Import {
                 Ok(Some(message)) => {
                     heard = Instant::now();
                     let operations = self.take(message)?;
-                    self.rest_after(operations);
+                    self.throttle_after(operations);
                 }
                 Ok(None) => return Ok(()),
                 // If the error is not this node's own, the client has disconnected. Finish what it sent before.
@@ -200,10 +200,10 @@ impl Import {
     /// Throttles the import to its namespace's rate limit instead of rejecting it: the next chunk is read once the
     /// token bucket has recovered from this one. The leader does the accounting, whichever node the client is connected
     /// to.
-    fn rest_after(&mut self, operations: usize) {
+    fn throttle_after(&mut self, operations: usize) {
         let (admission, now) = (&self.call.context.admission, Instant::now());
         let namespace = self.owner.vault.namespace;
-        self.rests_until = now + admission.charge(namespace, operations as u64, now);
+        self.cooldown_until = now + admission.charge(namespace, operations as u64, now);
     }
 
     /// Proposes a chunk. Returns its number of operations, or 0 if it was accepted before.

@@ -11,8 +11,8 @@ use ledger_proto::method;
 use ledger_proto::v1;
 use ledger_router::Reach;
 use ledger_shard::{
-    CommandKind, CommandResult, CommittedWrite, ConditionFailure, FailedCondition,
-    SequenceContract, WriteCommand, WriteResult,
+    CommandKind, CommandResult, CommittedWrite, ConditionFailure, DedupMode, FailedCondition,
+    WriteCommand, WriteResult,
 };
 use ledger_types::{Dedup, TxId, VaultRef};
 use tonic::{Request, Response, Status};
@@ -24,7 +24,7 @@ use crate::error::Failure;
 use crate::routing::{Call, Place, RouteAttempts, query_failure};
 
 /// Delay before retrying a write whose outcome is unknown.
-const REPEAT_AFTER: Duration = Duration::from_millis(20);
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 #[tonic::async_trait]
 impl v1::write_service_server::WriteService for Api {
@@ -65,12 +65,12 @@ impl Api {
         call.admit(input.vault, input.operations.len())?;
         // A forwarded write is retried by the node that first received it.
         let may_repeat = matches!(input.dedup, Dedup::IdempotencyKey(_)) && !call.is_forwarded;
-        let mut earlier_may_happen = false;
+        let mut earlier_may_commit = false;
         let mut attempts = RouteAttempts::begin();
         loop {
             let failure = match place_for_write(call, input.vault, attempts.before).await {
                 Ok(place) => match execute_at(call, place, &input).await {
-                    Ok(answer) => return finalize(Ok(answer), earlier_may_happen),
+                    Ok(answer) => return finalize(Ok(answer), earlier_may_commit),
                     Err(failure) => match call.reroute(failure, input.vault, &mut attempts).await {
                         Ok(()) => continue,
                         Err(failure) => failure,
@@ -78,13 +78,13 @@ impl Api {
                 },
                 Err(failure) => failure,
             };
-            earlier_may_happen |= may_repeat && matches!(failure, Failure::OutcomeUnknown);
+            earlier_may_commit |= may_repeat && matches!(failure, Failure::OutcomeUnknown);
             let remaining = call.deadline.remaining();
-            if remaining.is_zero() || !earlier_may_happen || !failure.may_pass() {
-                return finalize(Err(failure), earlier_may_happen);
+            if remaining.is_zero() || !earlier_may_commit || !failure.is_transient() {
+                return finalize(Err(failure), earlier_may_commit);
             }
             attempts = RouteAttempts::begin();
-            tokio::time::sleep(REPEAT_AFTER.min(remaining)).await;
+            tokio::time::sleep(WRITE_RETRY_DELAY.min(remaining)).await;
         }
     }
 }
@@ -133,7 +133,7 @@ pub(crate) fn command_body(input: &WriteInput) -> Vec<u8> {
 /// only covers the last attempt: a condition that failed now may hold when the earlier attempt is applied.
 fn finalize(
     outcome: Result<Response<v1::WriteResponse>, Failure>,
-    earlier_may_happen: bool,
+    earlier_may_commit: bool,
 ) -> Result<Response<v1::WriteResponse>, Failure> {
     let is_final = match &outcome {
         Ok(answer) => match &answer.get_ref().result {
@@ -144,7 +144,7 @@ fn finalize(
         },
         Err(_) => false,
     };
-    if is_final || !earlier_may_happen { outcome } else { Err(Failure::OutcomeUnknown) }
+    if is_final || !earlier_may_commit { outcome } else { Err(Failure::OutcomeUnknown) }
 }
 
 /// Builds the response to an applied write.
@@ -164,8 +164,8 @@ pub(crate) fn answer_of(
         }
         WriteResult::ContractMixed { contract, last } => {
             let contract = match contract {
-                SequenceContract::Counted => "sequence",
-                SequenceContract::Keyed => "idempotency_key",
+                DedupMode::Counted => "sequence",
+                DedupMode::Keyed => "idempotency_key",
             };
             return Err(Failure::ContractMixed { contract, last });
         }
@@ -195,7 +195,9 @@ fn success_of(
         let leaves: Vec<_> =
             block.transactions.iter().map(|(_, bytes)| transaction::tx_leaf(bytes)).collect();
         let index = committed.tx_index as usize;
-        let leaf = leaves.get(index).ok_or(Failure::Internal("committed transaction is missing from its block"))?;
+        let leaf = leaves
+            .get(index)
+            .ok_or(Failure::Internal("committed transaction is missing from its block"))?;
         let path = transaction::inclusion_path(&leaves, index);
         let size = leaves.len() as u64;
         success.tx_proof = Some(wire_path(*leaf, u64::from(committed.tx_index), size, &path));
@@ -206,7 +208,10 @@ fn success_of(
 }
 
 pub(super) fn sequence_exhausted() -> Failure {
-    Failure::field("client_id", "client_id has exhausted its sequence numbers in this vault; use another ID")
+    Failure::field(
+        "client_id",
+        "client_id has exhausted its sequence numbers in this vault; use another ID",
+    )
 }
 
 /// The error for a write that had no effect of its own. Must not be called for one that committed.
@@ -224,7 +229,8 @@ fn error_of(result: WriteResult) -> v1::WriteError {
             error.committed_tx_id = Some(tx_id.into());
             error.committed_block_height = Some(height);
             error.assigned_sequence = Some(sequence);
-            let message = "the idempotency key was already used with different operations".to_owned();
+            let message =
+                "the idempotency key was already used with different operations".to_owned();
             (v1::WriteErrorCode::IdempotencyKeyReused, message)
         }
         WriteResult::SequenceGap { last } => {

@@ -26,17 +26,17 @@ use super::write::{answer_of, command_body};
 use crate::api::service::Api;
 use crate::context::Stage;
 use crate::error::{Failure, of_transport};
-use crate::listener::places::{AnswerStream, ClientAddress, StreamPlace};
+use crate::listener::places::{ClientAddress, ResponseStream, StreamPermit};
 use crate::listener::window::Window;
 use crate::routing::{Call, Deadline, LEADER, Owner, SHARD};
 
 /// Responses streamed to one client.
-pub(crate) type WriteAnswers = AnswerStream<v1::WriteStreamResponse>;
+pub(crate) type WriteResponses = ResponseStream<v1::WriteStreamResponse>;
 
 /// How often a stream checks for expired deadlines, and whether the node is still serving.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long after its deadline a forwarded write may still finish.
-const FORWARDED_PATIENCE: Duration = Duration::from_secs(1);
+const FORWARDED_GRACE: Duration = Duration::from_secs(1);
 /// Writes accepted before other tasks of this thread may run.
 const ACCEPTED_AT_ONCE_MAX: usize = 64;
 /// Capacity of the outcome queue: a full window, plus as many writes that have timed out.
@@ -48,7 +48,7 @@ impl Api {
     pub(crate) async fn write_stream(
         &self,
         request: Request<Streaming<v1::WriteStreamRequest>>,
-    ) -> Result<Response<WriteAnswers>, Failure> {
+    ) -> Result<Response<WriteResponses>, Failure> {
         let (metadata, extensions, inbound) = request.into_parts();
         let call = Call::begin_stream(&self.slot, metadata, &extensions)?;
         let place = self.data_stream(&call, ClientAddress::of(&extensions))?;
@@ -71,7 +71,7 @@ impl InFlightWrite {
     /// on its own.
     fn is_late(&self, now: Instant) -> bool {
         let patience = match self.stage {
-            WriteStage::Forwarded { .. } => FORWARDED_PATIENCE,
+            WriteStage::Forwarded { .. } => FORWARDED_GRACE,
             WriteStage::Proposed { .. } | WriteStage::Queued => Duration::ZERO,
         };
         self.deadline.is_past(now, patience)
@@ -110,7 +110,7 @@ struct WriteStream {
     /// Time of the last request or response.
     last_used: Instant,
     durations: Histogram,
-    _place: StreamPlace,
+    _place: StreamPermit,
 }
 
 impl WriteStream {
@@ -118,7 +118,7 @@ impl WriteStream {
         api: Api,
         call: Call,
         inbound: Streaming<v1::WriteStreamRequest>,
-        (place, window): (StreamPlace, Window),
+        (place, window): (StreamPermit, Window),
     ) -> WriteStream {
         let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
         let durations = call.context.metrics.durations[METHOD].clone();

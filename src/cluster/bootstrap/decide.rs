@@ -32,7 +32,7 @@ pub struct PeerView {
 
 /// What a node without a cluster knows after a poll.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FoundingView {
+pub struct BootstrapView {
     /// The node itself.
     pub me: Founder,
     /// The number of initial members that this node expects; at least 1.
@@ -99,7 +99,7 @@ pub enum WaitReason {
 }
 
 /// Decides the next step.
-pub fn next_step(view: &FoundingView) -> Step {
+pub fn next_step(view: &BootstrapView) -> Step {
     assert!(view.expect >= 1, "a cluster needs at least one initial member");
     match &view.promise {
         Some(promise) => step_with_promise(view, promise),
@@ -107,7 +107,7 @@ pub fn next_step(view: &FoundingView) -> Step {
     }
 }
 
-fn step_with_promise(view: &FoundingView, promise: &GenesisPromise) -> Step {
+fn step_with_promise(view: &BootstrapView, promise: &GenesisPromise) -> Step {
     let mut others = view.peers.iter().filter_map(|peer| Some((peer, peer.cluster?)));
     if others.clone().any(|(_, cluster)| cluster == promise.cluster()) {
         return Step::Complete;
@@ -128,7 +128,7 @@ fn step_with_promise(view: &FoundingView, promise: &GenesisPromise) -> Step {
 }
 
 /// Whether the proposer of a genesis should withdraw it in favor of another one.
-fn must_withdraw(view: &FoundingView, promise: &GenesisPromise) -> bool {
+fn must_withdraw(view: &BootstrapView, promise: &GenesisPromise) -> bool {
     if promise.founders().len() != view.expect || promise.proposer() != &view.me {
         return true;
     }
@@ -149,7 +149,7 @@ fn peer_as_promised(peer: &PeerView, promised: &Founder) -> Founder {
     Founder { zone: promised.zone.clone(), ..peer.founder.clone() }
 }
 
-fn step_alone(view: &FoundingView) -> Step {
+fn step_alone(view: &BootstrapView) -> Step {
     let mut clusters: Vec<ClusterId> = view.peers.iter().filter_map(|peer| peer.cluster).collect();
     clusters.sort_unstable();
     clusters.dedup();
@@ -189,7 +189,7 @@ fn step_alone(view: &FoundingView) -> Step {
 
 /// True if every other possible choice of initial members intersects this one: either all listed nodes responded, so
 /// there is only one choice, or the initial members are a majority of the listed nodes.
-fn may_choose(view: &FoundingView, listed: usize) -> bool {
+fn may_choose(view: &BootstrapView, listed: usize) -> bool {
     let is_complete = view.unanswered == 0;
     if is_complete && view.is_list_complete {
         return true;

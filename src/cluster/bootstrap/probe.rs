@@ -18,17 +18,17 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use super::decide::{FoundingView, PeerView};
+use super::decide::{BootstrapView, PeerView};
 use super::{BootstrapSettings, PeerSource};
-use crate::membership::promises::ClusterStanding;
+use crate::membership::promises::BootstrapState;
 use crate::membership::proof::{Purpose, Statement, draw_challenge};
 use crate::membership::record::Voter;
 use crate::membership::{
-    AddressBook, Founder, GenesisPromise, MESSAGE_BYTES_MAX, Membership, PeerState, doubt_time_max,
-    is_majority, wire_founder,
+    AddressBook, Founder, GenesisPromise, MESSAGE_BYTES_MAX, Membership, PeerState, is_majority,
+    still_alive_timeout, wire_founder,
 };
 use crate::transport::channels::endpoint;
-use crate::transport::introduce_to;
+use crate::transport::send_handshake;
 
 /// Timeout for a probe or a DNS lookup.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ pub(crate) fn client(address: &str) -> Option<PeerClient<Channel>> {
 
 pub(crate) struct PollResult {
     /// Input for the decision.
-    pub(crate) view: FoundingView,
+    pub(crate) view: BootstrapView,
     pub(crate) unanswered: Vec<String>,
     members: Vec<(ClusterId, String)>,
 }
@@ -99,7 +99,7 @@ impl Peers {
         let silent_founders = promise
             .as_ref()
             .map_or(0, |promise| self.silent_founders(promise, &peers, &unanswered));
-        let view = FoundingView {
+        let view = BootstrapView {
             me: local.founder(),
             expect: local.bootstrap_expect as usize,
             promise,
@@ -131,7 +131,7 @@ impl Peers {
                 Some((peer, _)) if peer.founder.store == local.store => {}
                 // A node without a cluster trusts only nodes that have the join secret.
                 Some((peer, false))
-                    if !matches!(self.state.standing(), ClusterStanding::Member(_)) =>
+                    if !matches!(self.state.standing(), BootstrapState::Member(_)) =>
                 {
                     let name = peer.founder.name;
                     if self.passed_over.insert(address.clone()) {
@@ -273,7 +273,7 @@ pub(crate) async fn known_level_of(state: &PeerState, node: &NodeEntity) -> Opti
     let mut client = client(&node.address)?;
     let (_, drawn) = challenge(state, &mut client).await?;
     let to = (node.store_id, &*drawn);
-    let introducing = introduce_to(state, &mut client, internal::Lane::Control, to);
+    let introducing = send_handshake(state, &mut client, internal::Lane::Control, to);
     let (_, answer, challenge) = timeout(PROBE_TIMEOUT, introducing).await.ok()?.ok()?;
     let hello_response::Answer::Identity(identity) = answer.answer? else { return None };
     let answering = state.check_answer(&identity, &challenge, &*state.serving()?.book).ok()?;
@@ -307,7 +307,7 @@ impl Handshakes {
         match &self.refusal {
             None => true,
             Some(refusal) if refusal.reason() == RefusalReason::StillAlive => {
-                self.is_accepted && waited >= doubt_time_max()
+                self.is_accepted && waited >= still_alive_timeout()
             }
             Some(_) => self.is_accepted,
         }
@@ -323,7 +323,7 @@ pub(crate) async fn introduce(state: &Arc<PeerState>, addresses: Vec<String>) ->
         asked.spawn(async move {
             let (to, drawn) = challenge(&state, &mut client).await?;
             let lane = internal::Lane::Control;
-            let introducing = introduce_to(&state, &mut client, lane, (to, &drawn));
+            let introducing = send_handshake(&state, &mut client, lane, (to, &drawn));
             let (_, answer, challenge) = timeout(PROBE_TIMEOUT, introducing).await.ok()?.ok()?;
             Some((answer.answer?, challenge))
         });

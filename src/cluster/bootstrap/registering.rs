@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::probe::{self, Peers};
 use super::{BootstrapSettings, WaitLog};
-use crate::membership::promises::ClusterStanding;
+use crate::membership::promises::BootstrapState;
 use crate::membership::{JoiningNode, PeerState, StateError};
 
 /// Timeout for a join request.
@@ -100,7 +100,7 @@ pub async fn keep_registered(state: Arc<PeerState>, settings: BootstrapSettings)
     if state.is_registered() {
         return;
     }
-    let ClusterStanding::Member(cluster) = state.standing() else { return };
+    let BootstrapState::Member(cluster) = state.standing() else { return };
     let address = &state.local().address;
     tracing::info!(address, "registering this node's new address or zone");
     let (mut peers, mut reported) = (Peers::new(state.clone(), settings), WaitLog::default());
@@ -128,12 +128,12 @@ async fn register_address(
 ) -> Result<bool, StateError> {
     state.register(false)?;
     let here = match state.serving() {
-        Some(serving) => serving.directory.join(own_place(state)).await.is_ok(),
+        Some(serving) => serving.directory.join(own_join_request(state)).await.is_ok(),
         None => false,
     };
     let is_taken = here
         || match ask_members(state, members, cluster, reported).await {
-            Ok(joined) => joined.is_some_and(|joined| state.is_own_place(&joined)),
+            Ok(joined) => joined.is_some_and(|joined| state.is_own_registration(&joined)),
             Err(refusal) => {
                 reported.say(format!("address update was rejected: {}", refusal.detail), &[]);
                 false
@@ -145,7 +145,7 @@ async fn register_address(
     Ok(is_taken)
 }
 
-fn own_place(state: &PeerState) -> JoiningNode {
+fn own_join_request(state: &PeerState) -> JoiningNode {
     let local = state.local();
     JoiningNode { node: local.founder(), has_join_secret: true, feature_level: local.feature_level }
 }

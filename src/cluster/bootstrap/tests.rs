@@ -86,7 +86,7 @@ async fn bootstrap_of_three_nodes_assigns_ids_by_name() {
     let restarted = restarted.expect("opens");
     let alone = establish(&restarted, &settings(&[])).await.expect("remembers");
     assert_eq!((alone.identity.node, alone.genesis), (NodeId(2), genesis));
-    restarted.finish_founding().expect("writes");
+    restarted.finish_bootstrap().expect("writes");
     let addresses = vec![(NodeId(3), "c:1".to_owned())];
     restarted.remember_addresses(&addresses).expect("writes");
     assert_eq!(nodes[1].state.remembered_addresses(), Ok(addresses));

@@ -23,34 +23,34 @@ pub(super) const VAULTS_CACHED_MAX: NonZeroUsize = NonZeroUsize::new(65_536).exp
 pub const ACCESS_UNKNOWN: &str = "the authorization state is not loaded yet";
 
 /// The node's metadata cache and its subscribers.
-pub struct DirectoryCache {
+pub struct MetadataCache {
     /// The cached metadata.
     pub copy: Arc<Directory>,
     revision: watch::Sender<u64>,
     pub(super) pass: MemberPass,
 }
 
-impl DirectoryCache {
+impl MetadataCache {
     /// Creates an empty cache. With `has_replica`, the node has a readable replica of `_system`, and the cache holds
     /// all vaults. A node that gets a replica later completes its cache in [`follow`](super::follow).
-    pub fn new(has_replica: bool) -> DirectoryCache {
+    pub fn new(has_replica: bool) -> MetadataCache {
         let scope =
             if has_replica { VaultScope::All } else { VaultScope::Cached(VAULTS_CACHED_MAX) };
         let (revision, pass) = (watch::channel(0).0, MemberPass::default());
-        DirectoryCache { copy: Arc::new(Directory::new(scope)), revision, pass }
+        MetadataCache { copy: Arc::new(Directory::new(scope)), revision, pass }
     }
 
     /// Sets the token that authenticates requests to peers. If `was_closed`, authorization counts as enabled until
     /// metadata is loaded.
-    pub fn of_member(self, pass: MemberPass, was_closed: bool) -> DirectoryCache {
+    pub fn of_member(self, pass: MemberPass, was_closed: bool) -> MetadataCache {
         if was_closed {
             self.copy.expect_closed();
         }
-        DirectoryCache { pass, ..self }
+        MetadataCache { pass, ..self }
     }
 
     /// Marks the cache as possibly stale after a restart: see [`Directory::expect_changes`].
-    pub fn of_returned(self) -> DirectoryCache {
+    pub fn of_returned(self) -> MetadataCache {
         self.copy.expect_changes();
         self
     }

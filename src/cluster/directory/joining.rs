@@ -7,19 +7,19 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ledger_proof::system_entity::{NodeEntity, NodeState};
-use ledger_shard::{Refusal, RegisterNode, Role, SystemCommand, SystemRefusal, SystemResult};
+use ledger_shard::{Refusal, RegisterNode, Role, SystemCommand, SystemRejection, SystemResult};
 use ledger_types::limits::{CLUSTER_NODES_MAX, JOINS_PER_SECOND_MAX};
 use ledger_types::{NodeId, ShardId, StoreId, VaultRef};
 
-use super::LocalDirectory;
+use super::LocalMetadataService;
 use crate::cluster::bootstrap::probe::store_at;
 use crate::cluster::commands::propose_system;
 use crate::cluster::feature_level::of_cluster;
-use crate::membership::{Founder, JoinRefusal, JoiningNode, gone_after};
+use crate::membership::{Founder, JoinRejection, JoiningNode, gone_after};
 use crate::shards::read_index;
 
 /// Timeout for the checks before a node is registered.
-const DECISION_TIME_MAX: Duration = Duration::from_secs(3);
+const DECISION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Minimum interval between two joins.
 const JOIN_INTERVAL: Duration = Duration::from_millis(1_000 / JOINS_PER_SECOND_MAX);
@@ -40,7 +40,7 @@ struct Watch {
 
 /// State that is kept between registrations.
 #[derive(Default)]
-pub(super) struct JoinMemory {
+pub(super) struct JoinState {
     missing: MissingStores,
     /// When a node was last added.
     added: Option<Instant>,
@@ -48,14 +48,15 @@ pub(super) struct JoinMemory {
 
 /// Enforces the limits on cluster size and join rate. Without them, unknown peers could fill the metadata, and every
 /// node in it has a cost for all others.
-fn may_add(nodes: usize, since_last: Option<Duration>) -> Result<(), JoinRefusal> {
+fn may_add(nodes: usize, since_last: Option<Duration>) -> Result<(), JoinRejection> {
     if nodes >= CLUSTER_NODES_MAX {
-        let detail =
-            format!("the cluster has {nodes} nodes; the limit is {CLUSTER_NODES_MAX}");
-        return Err(JoinRefusal::Unavailable(detail));
+        let detail = format!("the cluster has {nodes} nodes; the limit is {CLUSTER_NODES_MAX}");
+        return Err(JoinRejection::Unavailable(detail));
     }
     if since_last.is_some_and(|since| since < JOIN_INTERVAL) {
-        return Err(JoinRefusal::Unavailable("join rate limit exceeded; retry shortly".to_owned()));
+        return Err(JoinRejection::Unavailable(
+            "join rate limit exceeded; retry shortly".to_owned(),
+        ));
     }
     Ok(())
 }
@@ -76,9 +77,9 @@ impl MissingStores {
     }
 }
 
-impl LocalDirectory {
+impl LocalMetadataService {
     /// Registers a node; works on the metadata shard's leader only.
-    pub(super) async fn register(&self, joining: JoiningNode) -> Result<NodeId, JoinRefusal> {
+    pub(super) async fn register(&self, joining: JoiningNode) -> Result<NodeId, JoinRejection> {
         let shards = &self.source.shards;
         if shards.leader(ShardId::SYSTEM).is_none_or(|(role, ..)| role != Role::Leader) {
             return Err(self.not_leader());
@@ -87,18 +88,18 @@ impl LocalDirectory {
         self.wait_for_copy().await?;
         let (cluster, known) = (of_cluster(&self.cache.copy), joining.feature_level);
         if known < cluster {
-            return Err(JoinRefusal::Outdated { cluster, known });
+            return Err(JoinRejection::Outdated { cluster, known });
         }
         let is_known = self.cache.copy.node_of_store(joining.node.store).is_some();
         if !is_known && !self.cache.copy.is_open() && self.peers.local().credentials.is_open() {
             let detail = "authorization is enabled, but the metadata leader has no join secret";
-            return Err(JoinRefusal::Unproved(detail.to_owned()));
+            return Err(JoinRejection::Unproved(detail.to_owned()));
         }
         match self.cache.copy.node_of_store(joining.node.store) {
             // The request is signed with the key that it contains, so only the registered key may cause a log entry.
             Some(known) if known.public_key != joining.node.public_key => {
-                let refusal = SystemRefusal::PublicKeyChanged { node: known.id };
-                return Err(JoinRefusal::Unproved(refusal.to_string()));
+                let refusal = SystemRejection::PublicKeyChanged { node: known.id };
+                return Err(JoinRejection::Unproved(refusal.to_string()));
             }
             Some(known) if is_as_known(&known, &joining.node) => return Ok(known.id),
             // For a known store, the replicated command decides.
@@ -116,33 +117,36 @@ impl LocalDirectory {
                 Ok(node)
             }
             Ok(SystemResult::Refused(refusal)) => match refusal {
-                SystemRefusal::NotBootstrapped | SystemRefusal::MajorityAtRisk { .. } => {
-                    Err(JoinRefusal::Unavailable(refusal.to_string()))
+                SystemRejection::NotBootstrapped | SystemRejection::MajorityAtRisk { .. } => {
+                    Err(JoinRejection::Unavailable(refusal.to_string()))
                 }
-                SystemRefusal::NodeRemoved { .. } => Err(JoinRefusal::Removed(refusal.to_string())),
-                other => Err(JoinRefusal::Refused(other.to_string())),
+                SystemRejection::NodeRemoved { .. } => {
+                    Err(JoinRejection::Removed(refusal.to_string()))
+                }
+                other => Err(JoinRejection::Refused(other.to_string())),
             },
-            Ok(other) => Err(JoinRefusal::Unavailable(format!("unexpected result {other:?}"))),
+            Ok(other) => Err(JoinRejection::Unavailable(format!("unexpected result {other:?}"))),
             Err(Refusal::NotLeader(_) | Refusal::NoReplica) => Err(self.not_leader()),
-            Err(refusal) => Err(JoinRefusal::Unavailable(format!("{refusal:?}"))),
+            Err(refusal) => Err(JoinRejection::Unavailable(format!("{refusal:?}"))),
         }
     }
 
-    fn not_leader(&self) -> JoinRefusal {
+    fn not_leader(&self) -> JoinRejection {
         let leader = self.source.shards.leader(ShardId::SYSTEM).and_then(|(_, _, leader)| leader);
-        JoinRefusal::NotLeader { leader_address: leader.and_then(|node| self.cache.address(node)) }
+        JoinRejection::NotLeader {
+            leader_address: leader.and_then(|node| self.cache.address(node)),
+        }
     }
 
     /// Checks that an unknown store may join.
     async fn check_unknown_store(
         &self,
         joining: &JoiningNode,
-        earlier: &mut JoinMemory,
-    ) -> Result<(), JoinRefusal> {
+        earlier: &mut JoinState,
+    ) -> Result<(), JoinRejection> {
         if !joining.has_join_secret {
-            let detail =
-                "joining requires the cluster's join secret (LEDGER_JOIN_SECRET_FILE)";
-            return Err(JoinRefusal::Unproved(detail.to_owned()));
+            let detail = "joining requires the cluster's join secret (LEDGER_JOIN_SECRET_FILE)";
+            return Err(JoinRejection::Unproved(detail.to_owned()));
         }
         let nodes = self.cache.copy.nodes();
         let nodes = nodes.iter().filter(|node| node.state != NodeState::Removed).count();
@@ -157,7 +161,7 @@ impl LocalDirectory {
         &self,
         joining: &JoiningNode,
         missing: &mut MissingStores,
-    ) -> Result<(), JoinRefusal> {
+    ) -> Result<(), JoinRejection> {
         let Some(old) = self.cache.copy.node_named(&joining.node.name) else { return Ok(()) };
         let local = self.peers.local().store;
         let answering = match old.store_id == local {
@@ -172,20 +176,20 @@ impl LocalDirectory {
     }
 
     /// Waits until the metadata cache includes everything committed before this call.
-    async fn wait_for_copy(&self) -> Result<(), JoinRefusal> {
+    async fn wait_for_copy(&self) -> Result<(), JoinRejection> {
         let shards = &self.source.shards;
-        match read_index(shards, ShardId::SYSTEM, DECISION_TIME_MAX).await {
+        match read_index(shards, ShardId::SYSTEM, DECISION_TIMEOUT).await {
             Ok(_) => {}
             Err(Refusal::NotLeader(_) | Refusal::NoReplica) => return Err(self.not_leader()),
-            Err(refusal) => return Err(JoinRefusal::Unavailable(format!("{refusal:?}"))),
+            Err(refusal) => return Err(JoinRejection::Unavailable(format!("{refusal:?}"))),
         }
         let tip = self.source.reader.tip(VaultRef::SYSTEM);
-        let tip = tip.map_err(|error| JoinRefusal::Unavailable(error.to_string()))?.height;
-        match self.cache.wait_revision(tip, DECISION_TIME_MAX).await {
+        let tip = tip.map_err(|error| JoinRejection::Unavailable(error.to_string()))?.height;
+        match self.cache.wait_revision(tip, DECISION_TIMEOUT).await {
             true => Ok(()),
             false => {
                 let why = "the local metadata cache is stale".to_owned();
-                Err(JoinRefusal::Unavailable(why))
+                Err(JoinRejection::Unavailable(why))
             }
         }
     }
@@ -207,15 +211,15 @@ fn may_replace(
     old: StoreId,
     answering: Option<StoreId>,
     silent: Duration,
-) -> Result<(), JoinRefusal> {
+) -> Result<(), JoinRejection> {
     if answering == Some(old) {
         let detail = format!("node name {name} is in use by store {old}, which is alive");
-        return Err(JoinRefusal::NameTaken(detail));
+        return Err(JoinRejection::NameTaken(detail));
     }
     let needed = gone_after();
     if silent < needed {
         let seconds = needed.as_secs();
-        return Err(JoinRefusal::Unavailable(format!(
+        return Err(JoinRejection::Unavailable(format!(
             "node name {name} is in use by store {old}, which may have been alive in the last {seconds} s; this node \
              replaces it once it has been unresponsive for that long"
         )));
@@ -245,7 +249,7 @@ mod tests {
         assert_eq!(may_add(CLUSTER_NODES_MAX - 1, None), Ok(()));
         assert_eq!(may_add(3, Some(JOIN_INTERVAL)), Ok(()));
         for refused in [may_add(CLUSTER_NODES_MAX, None), may_add(3, Some(JOIN_INTERVAL / 2))] {
-            assert!(matches!(refused, Err(JoinRefusal::Unavailable(_))), "asking again may help");
+            assert!(matches!(refused, Err(JoinRejection::Unavailable(_))), "asking again may help");
         }
     }
 
@@ -257,10 +261,10 @@ mod tests {
         let almost = needed - Duration::from_millis(1);
         assert_eq!(may(None, needed), Ok(()));
         assert_eq!(may(Some(other), needed), Ok(()), "the new one answers at the old address");
-        assert!(matches!(may(None, almost), Err(JoinRefusal::Unavailable(_))));
-        assert!(matches!(may(Some(other), Duration::ZERO), Err(JoinRefusal::Unavailable(_))));
+        assert!(matches!(may(None, almost), Err(JoinRejection::Unavailable(_))));
+        assert!(matches!(may(Some(other), Duration::ZERO), Err(JoinRejection::Unavailable(_))));
         for silent in [Duration::ZERO, 100 * needed] {
-            assert!(matches!(may(Some(old), silent), Err(JoinRefusal::NameTaken(_))));
+            assert!(matches!(may(Some(old), silent), Err(JoinRejection::NameTaken(_))));
         }
     }
 }

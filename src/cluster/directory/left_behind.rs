@@ -14,7 +14,7 @@ use ledger_types::{ReplicaId, ShardId};
 use tokio::time::timeout;
 use tracing::info;
 
-use super::{DirectoryCache, LocalSource, POLL_INTERVAL, connect};
+use super::{LocalSource, MetadataCache, POLL_INTERVAL, connect};
 use crate::transport::forwarding_proof::MemberPass;
 
 /// Peers are asked after this long without a leader, which is longer than an election takes.
@@ -22,7 +22,7 @@ const LEADERLESS_TIME: Duration = Duration::from_secs(5);
 /// Timeout for a peer to send newer metadata.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 
-impl DirectoryCache {
+impl MetadataCache {
     /// Waits until the cache no longer follows a local replica.
     pub(super) async fn replica_left(&self) {
         while self.copy.holds_all_vaults() {
@@ -40,7 +40,7 @@ pub(super) fn is_attached(status: &ReplicaStatus) -> bool {
 }
 
 /// Returns once the local replica is destroyed, or a peer reports that it is no longer a member.
-pub(super) async fn left_behind(cache: &DirectoryCache, local: &LocalSource) {
+pub(super) async fn left_behind(cache: &MetadataCache, local: &LocalSource) {
     let mut leader_seen = Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -54,7 +54,10 @@ pub(super) async fn left_behind(cache: &DirectoryCache, local: &LocalSource) {
         for node in cache.members() {
             let asking = has_left(&node.address, cache.known(), status.replica_id, &cache.pass);
             if let Ok(Ok(true)) = timeout(ANSWER_TIME_MAX, asking).await {
-                info!(node = node.id.0, "local _system replica was removed; following metadata from peers");
+                info!(
+                    node = node.id.0,
+                    "local _system replica was removed; following metadata from peers"
+                );
                 return;
             }
         }

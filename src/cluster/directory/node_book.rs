@@ -18,27 +18,27 @@ use rand::seq::SliceRandom as _;
 use tokio::time::timeout;
 use tracing::{debug, info};
 
-use super::{DirectoryCache, connect};
-use crate::membership::{AddressBook, FounderBook, Membership, PeerRegistry};
+use super::{MetadataCache, connect};
+use crate::membership::{AddressBook, GenesisAddressBook, Membership, PeerRegistry};
 use crate::transport::forwarding_proof::MemberPass;
 
 /// Node addresses, keys and membership: from the cluster metadata, or from the genesis for nodes that are not in there.
 /// Adds what was learned since: new addresses of members, and nodes that so far only other members know.
-pub struct NodeBook {
-    cache: Arc<DirectoryCache>,
-    founders: FounderBook,
+pub struct MetadataAddressBook {
+    cache: Arc<MetadataCache>,
+    founders: GenesisAddressBook,
     registry: Arc<PeerRegistry>,
 }
 
-impl NodeBook {
+impl MetadataAddressBook {
     /// Creates an address book that falls back from the cache to the initial members, and adds the registry's newer
     /// entries.
     pub fn new(
-        cache: Arc<DirectoryCache>,
-        founders: FounderBook,
+        cache: Arc<MetadataCache>,
+        founders: GenesisAddressBook,
         registry: Arc<PeerRegistry>,
-    ) -> NodeBook {
-        NodeBook { cache, founders, registry }
+    ) -> MetadataAddressBook {
+        MetadataAddressBook { cache, founders, registry }
     }
 
     /// The node's metadata, from the cache or from members that learned of the node first.
@@ -47,7 +47,7 @@ impl NodeBook {
     }
 }
 
-impl AddressBook for NodeBook {
+impl AddressBook for MetadataAddressBook {
     fn address(&self, node: NodeId) -> Option<String> {
         // The genesis counts only until the metadata has the node, perhaps as removed.
         let known = match self.entity(node) {
@@ -85,14 +85,14 @@ const ASKED_MAX: usize = 8;
 /// Asks about unknown peers as they appear, one after the other, for as long as the node runs. `first_addresses` are
 /// the members' addresses from before the metadata was read.
 pub async fn resolve_unknown_peers(
-    cache: Arc<DirectoryCache>,
+    cache: Arc<MetadataCache>,
     registry: Arc<PeerRegistry>,
     own: NodeId,
     first_addresses: Vec<String>,
 ) {
     loop {
-        registry.somebody_new().await;
-        while let Some(node) = registry.to_ask_about(Instant::now()) {
+        registry.wait_for_unknown_peer().await;
+        while let Some(node) = registry.next_to_look_up(Instant::now()) {
             let known = cache.addresses(own).into_iter().map(|(_, address)| address);
             let mut addresses: Vec<String> = known.chain(first_addresses.clone()).collect();
             addresses.shuffle(&mut rand::rng());
@@ -104,7 +104,9 @@ pub async fn resolve_unknown_peers(
                         break;
                     }
                     Ok(Ok(None)) => {}
-                    Ok(Err(error)) => debug!(address, %error, "failed to look up unknown node on peer"),
+                    Ok(Err(error)) => {
+                        debug!(address, %error, "failed to look up unknown node on peer")
+                    }
                     Err(_) => debug!(address, "lookup of unknown node timed out"),
                 }
             }
@@ -145,8 +147,12 @@ mod tests {
         };
         let genesis = GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, vec![founder])
             .expect("valid");
-        let cache = Arc::new(DirectoryCache::new(false));
-        let book = NodeBook::new(cache.clone(), FounderBook::new(&genesis), Arc::default());
+        let cache = Arc::new(MetadataCache::new(false));
+        let book = MetadataAddressBook::new(
+            cache.clone(),
+            GenesisAddressBook::new(&genesis),
+            Arc::default(),
+        );
         let identity = |node| (book.membership(NodeId(node)), book.public_key(NodeId(node)));
         let founder = (Membership::Member(StoreId([1; 16])), Some([1; 32]));
         assert_eq!((identity(1), identity(2)), (founder, (Membership::Unknown, None)));

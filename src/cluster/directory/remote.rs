@@ -22,8 +22,8 @@ use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 use tracing::{debug, info, warn};
 
-use super::{DirectoryCache, RETRY_PAUSE, ask_for_vault, connect};
-use crate::cluster::majority::{VoterSets, do_enough_agree};
+use super::{MetadataCache, RETRY_PAUSE, ask_for_vault, connect};
+use crate::cluster::majority::{VoterSets, quorum_agrees};
 use crate::membership::PeerRegistry;
 use crate::transport::forwarding_proof::MemberPass;
 
@@ -43,7 +43,7 @@ const REVISION_BYTES_MAX: usize = 1 << 30;
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Finding {
     /// The peer at this address has had a later revision for a while.
-    KeptBack(String),
+    Withheld(String),
     /// Other peers do not have the cache's revision, so it was forged.
     MadeUp,
 }
@@ -58,12 +58,12 @@ fn compare(copy: Revisions, others: &[(String, Revisions)]) -> Option<Finding> {
         return Some(Finding::MadeUp);
     }
     let newer = others.iter().find(|(_, (first, _))| *first > copy.1);
-    newer.map(|(address, _)| Finding::KeptBack(address.clone()))
+    newer.map(|(address, _)| Finding::Withheld(address.clone()))
 }
 
 /// Follows the metadata from other nodes, for as long as this node has no replica of it.
 pub(super) async fn follow_remote(
-    cache: Arc<DirectoryCache>,
+    cache: Arc<MetadataCache>,
     first_addresses: Vec<String>,
     registry: Arc<PeerRegistry>,
 ) {
@@ -84,10 +84,7 @@ pub(super) async fn follow_remote(
         if addresses.iter().any(is_trusted) {
             addresses.retain(is_trusted);
         }
-        assert!(
-            !addresses.is_empty(),
-            "the addresses of the initial members are always known"
-        );
+        assert!(!addresses.is_empty(), "the addresses of the initial members are always known");
         let address = next.take().unwrap_or_else(|| addresses[attempt % addresses.len()].clone());
         attempt += 1;
         let finding = tokio::select! {
@@ -95,7 +92,7 @@ pub(super) async fn follow_remote(
                 let mut has_earlier_log = false;
                 if let Err(error) = followed {
                     debug!(address, %error, "failed to follow metadata from peer");
-                    has_earlier_log = error.is::<EarlierLog>();
+                    has_earlier_log = error.is::<EarlierLogEpoch>();
                 }
                 match has_earlier_log {
                     true => earlier.insert(address.clone()),
@@ -112,10 +109,14 @@ pub(super) async fn follow_remote(
             finding = doubt(&cache, &first_addresses, &distrusted) => Some(finding),
         };
         match finding {
-            Some(Finding::KeptBack(other)) => next = Some(other),
+            Some(Finding::Withheld(other)) => next = Some(other),
             Some(Finding::MadeUp) => {
                 let revision = cache.revision();
-                warn!(revision, ?sender, "metadata revision is unknown to peers; distrusting its sender");
+                warn!(
+                    revision,
+                    ?sender,
+                    "metadata revision is unknown to peers; distrusting its sender"
+                );
                 cache.copy.retract();
                 distrusted.extend(sender.take());
             }
@@ -127,7 +128,7 @@ pub(super) async fn follow_remote(
 
 /// Compares the cache with other peers periodically, and returns once they reveal a problem.
 async fn doubt(
-    cache: &DirectoryCache,
+    cache: &MetadataCache,
     first_addresses: &[String],
     distrusted: &BTreeSet<String>,
 ) -> Finding {
@@ -175,7 +176,7 @@ async fn revisions(asked: BTreeSet<String>, pass: &MemberPass) -> Vec<(String, u
 
 /// Follows one peer until the stream ends or fails. Sets `sender` to its address whenever the cache accepts a revision.
 async fn follow_one(
-    cache: &DirectoryCache,
+    cache: &MetadataCache,
     address: &str,
     sender: &mut Option<String>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
@@ -190,19 +191,19 @@ async fn follow_one(
         let have = cache.copy.revision();
         let offered = (number, log_epoch_of(&changes));
         match next_step((have, cache.log_epoch()), offered, is_full) {
-            Step::Refuse => return Err(Box::new(EarlierLog)),
+            Step::Refuse => return Err(Box::new(EarlierLogEpoch)),
             Step::Wait => {
                 was_behind = true;
                 continue;
             }
             // After a quorum recovery of `_system`, later revisions do not extend the cached ones.
-            step if step == Step::AskForAll || was_behind && !is_full => {
+            step if step == Step::RequestFull || was_behind && !is_full => {
                 let everything = DirectoryRequest { from_revision: 0, log_epoch: 0 };
                 deltas = client.directory(everything).await?.into_inner();
                 (was_behind, is_all_due) = (false, true);
                 continue;
             }
-            Step::Begin if does_log_go_on(cache).await => {
+            Step::Begin if quorum_is_in_current_epoch(cache).await => {
                 return Err("a quorum of _system is still in the current log epoch".into());
             }
             Step::Begin => {
@@ -226,7 +227,7 @@ async fn follow_one(
 
 /// True if a quorum of the cached voters of `_system` is still in the cache's log epoch. That disproves a single peer's
 /// claim of a quorum recovery.
-async fn does_log_go_on(cache: &DirectoryCache) -> bool {
+async fn quorum_is_in_current_epoch(cache: &MetadataCache) -> bool {
     let DirectoryRequest { from_revision, log_epoch } = cache.known();
     // Request the cache's last revision, which the voters already have, so that they respond immediately.
     let from_revision = from_revision.saturating_sub(1);
@@ -240,7 +241,7 @@ async fn does_log_go_on(cache: &DirectoryCache) -> bool {
             (node, matches!(timeout(ANSWER_TIME_MAX, asking).await, Ok(Ok(true))))
         });
     }
-    do_enough_agree(answers, |nodes| voters.has_majority_in_one(nodes)).await
+    quorum_agrees(answers, |nodes| voters.has_majority_in_one(nodes)).await
 }
 
 /// True if the peer has a replica of `_system` in this log epoch.
@@ -264,7 +265,7 @@ enum Step {
     /// The peer is behind the cache and may catch up.
     Wait,
     /// The revision is a delta from a later log epoch, so request the full metadata.
-    AskForAll,
+    RequestFull,
     /// The revision is the full metadata of a later log epoch. It replaces the cache, even if that has a higher
     /// revision.
     Begin,
@@ -279,7 +280,7 @@ fn next_step((have, own): (u64, u64), (number, log): (u64, Option<u64>), is_full
     let log = log.filter(|_| have > 0).unwrap_or(own);
     match log.cmp(&own) {
         Ordering::Greater if is_full => Step::Begin,
-        Ordering::Greater => Step::AskForAll,
+        Ordering::Greater => Step::RequestFull,
         Ordering::Less => Step::Refuse,
         _ if number < have || number == have && !is_full => Step::Wait,
         _ => Step::Take,
@@ -289,7 +290,7 @@ fn next_step((have, own): (u64, u64), (number, log): (u64, Option<u64>), is_full
 /// The peer's replica of `_system` is in a log epoch that has already ended.
 #[derive(Debug, Error)]
 #[error("peer has an earlier log epoch of _system")]
-struct EarlierLog;
+struct EarlierLogEpoch;
 
 /// The log epoch of `_system` in the newest trust bundle among these changes; `None` if there is none.
 fn log_epoch_of(changes: &[EntityChange]) -> Option<u64> {
@@ -347,7 +348,7 @@ mod tests {
     #[test]
     fn later_log_epoch_replaces_cache_even_at_lower_revision() {
         let own = (100, 7);
-        assert_eq!(next_step(own, (97, Some(9)), false), Step::AskForAll);
+        assert_eq!(next_step(own, (97, Some(9)), false), Step::RequestFull);
         assert_eq!(next_step(own, (97, Some(9)), true), Step::Begin);
         assert_eq!(next_step(own, (103, Some(9)), true), Step::Begin);
         assert_eq!(next_step(own, (101, Some(3)), true), Step::Refuse);
@@ -374,11 +375,11 @@ mod tests {
     }
 
     /// A cache at revision 5 in log epoch 7, in which node 2 is the only voter of `_system`.
-    fn copy(voter: &TestNode) -> DirectoryCache {
+    fn copy(voter: &TestNode) -> MetadataCache {
         let node = NodeEntity { address: voter.address.clone(), ..node_entity(2) };
         let replica = ShardReplica::founding(node.id, ReplicaId(2));
         let shard = ShardEntity { id: ShardId::SYSTEM, epoch: 1, replicas: vec![replica] };
-        let cache = DirectoryCache::new(false);
+        let cache = MetadataCache::new(false);
         let entities = [
             EntityChange { key: node_key(node.id), value: Some(node.encode()) },
             EntityChange { key: shard_key(shard.id), value: Some(shard.encode()) },
@@ -389,7 +390,7 @@ mod tests {
     }
 
     /// Follows a node until its stream ends.
-    async fn follow(cache: &DirectoryCache, node: &TestNode) -> Result<(), String> {
+    async fn follow(cache: &MetadataCache, node: &TestNode) -> Result<(), String> {
         let mut sender = None;
         let following = follow_one(cache, &node.address, &mut sender);
         let followed = timeout(PATIENCE, following).await.expect("it is not asked for ever");
@@ -433,7 +434,7 @@ mod tests {
         assert_eq!(compared(made_up, &[liar, ("a", (7, 9))]), None, "one may be cut off");
         assert_eq!(compared((8, 8), &[("a", (7, 8)), ("b", (7, 9))]), None, "they caught up");
         assert_eq!(compared((5, 9), &[("a", (7, 9)), ("b", (9, 9))]), None, "the copy caught up");
-        let kept_back = Some(Finding::KeptBack("b".to_owned()));
+        let kept_back = Some(Finding::Withheld("b".to_owned()));
         assert_eq!(compared((5, 5), &[("a", (5, 5)), ("b", (6, 6))]), kept_back);
         assert_eq!(compared((5, 5), &[]), None);
     }

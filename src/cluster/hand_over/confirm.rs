@@ -19,7 +19,7 @@ use crate::shards::{persist, read_index};
 
 /// Delay between retries on a shard that has no leader yet because it was hibernated.
 const LEADER_PAUSE: Duration = Duration::from_millis(5);
-pub(super) const CONFIRM_TIME_MAX: Duration = Duration::from_millis(500);
+pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 const VAULTS_MAX: usize = ledger_shard::system::hand_over::HAND_OVER_VAULTS_MAX;
 
 /// The kind of confirmation request.
@@ -106,7 +106,7 @@ async fn ask(
     } else {
         let channel = access.channel_to(node).ok_or("its address is unknown")?;
         let mut request = Request::new(request);
-        request.set_timeout(CONFIRM_TIME_MAX);
+        request.set_timeout(CONFIRM_TIMEOUT);
         let answer = CommandsClient::new(channel).confirm_release(request).await;
         answer.map_err(|status| status.message().to_owned())?.into_inner()
     };
@@ -207,13 +207,15 @@ pub(in crate::cluster) async fn catch_up(
         if status.is_hibernated {
             access.shards.wake(shard);
         }
-        let remaining = CONFIRM_TIME_MAX.saturating_sub(started.elapsed());
+        let remaining = CONFIRM_TIMEOUT.saturating_sub(started.elapsed());
         match read_index(&access.shards, shard, remaining).await {
             Ok(_) => return Ok(()),
             Err(Refusal::NotLeader(_) | Refusal::Busy) if !remaining.is_zero() => {
                 tokio::time::sleep(LEADER_PAUSE).await;
             }
-            Err(refusal) => return Err(format!("the replica of shard {shard} failed to catch up: {refusal:?}")),
+            Err(refusal) => {
+                return Err(format!("the replica of shard {shard} failed to catch up: {refusal:?}"));
+            }
         }
     }
 }

@@ -18,16 +18,16 @@ use ledger_types::{Digest, OwnerEpoch, ShardId, VaultRef};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::confirm::{CONFIRM_TIME_MAX, Question, confirm_everywhere};
+use super::confirm::{CONFIRM_TIMEOUT, Question, confirm_everywhere};
 use super::{damaged, leads_system, recorded_of};
 use crate::cluster::ClusterAccess;
 use crate::cluster::commands::{propose_anywhere, propose_system};
 use crate::cluster::described::{VaultStep, are_taken};
 
 /// Timeout for releasing the vaults, after which the source keeps them.
-const RELEASE_TIME_MAX: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for proposing adoptions, after which the voters are queried anyway. A corrupt vault may never be adopted.
-const ADOPT_TIME_MAX: Duration = Duration::from_secs(2);
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Initial retry backoff of a step; it doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -74,7 +74,7 @@ async fn decide(access: &ClusterAccess, record: &HandOverEntity) {
         Ok(()) => {
             step!("handover::released");
             let question = Question::Released(&record.vaults);
-            confirm_everywhere(access, (source, target), question, CONFIRM_TIME_MAX).await
+            confirm_everywhere(access, (source, target), question, CONFIRM_TIMEOUT).await
         }
         Err(problem) => Err(problem),
     };
@@ -84,7 +84,13 @@ async fn decide(access: &ClusterAccess, record: &HandOverEntity) {
         tips.ok_or_else(|| "a node reported a malformed hash".to_owned())
     });
     if let Err(problem) = &released {
-        warn!(id, from = source.0, to = target.0, problem, "aborting vault move; the source shard keeps the vaults");
+        warn!(
+            id,
+            from = source.0,
+            to = target.0,
+            problem,
+            "aborting vault move; the source shard keeps the vaults"
+        );
     }
     let command = DecideHandOver { source, id, released: released.ok() };
     if system(access, SystemCommand::DecideHandOver(command)).await {
@@ -101,7 +107,7 @@ fn tip(vault: &ReleasedVault) -> Option<ReleasedTip> {
 
 /// Proposes the release of every vault, and waits until all are released.
 async fn release(access: &ClusterAccess, record: &HandOverEntity) -> Result<(), String> {
-    let give_up_at = Instant::now() + RELEASE_TIME_MAX;
+    let give_up_at = Instant::now() + RELEASE_TIMEOUT;
     let mut releases = JoinSet::new();
     for &MovingVault { vault, owner_epoch } in &record.vaults {
         let command =
@@ -142,7 +148,7 @@ async fn propose_adoptions(access: &ClusterAccess, record: &HandOverEntity) {
         HandOverDecision::Target(tips) => tips,
         _ => &[],
     };
-    let give_up_at = Some(Instant::now() + ADOPT_TIME_MAX);
+    let give_up_at = Some(Instant::now() + ADOPT_TIMEOUT);
     let mut adoptions = JoinSet::new();
     for (number, moving) in record.vaults.iter().enumerate() {
         let (shard, epoch) = record.next_owner(moving).expect("the vault move is decided");

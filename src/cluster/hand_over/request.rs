@@ -8,17 +8,19 @@ use std::time::{Duration, Instant};
 use ledger_proof::ReadFault;
 use ledger_router::VaultLookup;
 use ledger_shard::system::{BeginHandOver, EntityView, plan};
-use ledger_shard::{QueryError, Refusal, StateReader, SystemCommand, SystemRefusal, SystemResult};
+use ledger_shard::{
+    QueryError, Refusal, StateReader, SystemCommand, SystemRejection, SystemResult,
+};
 use ledger_types::{OwnerEpoch, ShardId, VaultRef};
 use thiserror::Error;
 
-use super::confirm::{CONFIRM_TIME_MAX, Question, confirm_everywhere};
+use super::confirm::{CONFIRM_TIMEOUT, Question, confirm_everywhere};
 use super::{entities, recorded_of};
 use crate::cluster::ClusterAccess;
 use crate::cluster::commands::propose_system;
 
 /// Timeout for the first responses. The shards may have to wake up and elect leaders.
-const WAKE_TIME_MAX: Duration = Duration::from_secs(5);
+const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between retries of a rehearsal.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -44,7 +46,7 @@ pub enum MoveError {
     Slow { expected_ms: u128, max_ms: u128 },
     /// `_system` rejected the move.
     #[error("{0}")]
-    Refused(SystemRefusal),
+    Refused(SystemRejection),
     #[error("failed to update the metadata: {0:?}")]
     Directory(Refusal),
     #[error("the vault move is still in progress; its outcome is not known yet")]
@@ -120,14 +122,14 @@ pub(in crate::cluster) async fn measure_pause(
 ) -> Result<(Duration, u64), MoveError> {
     let (started, question) = (Instant::now(), Question::Ready(vaults));
     // The first response may have to wait for an election.
-    while let Err(problem) = confirm_everywhere(access, shards, question, CONFIRM_TIME_MAX).await {
-        if started.elapsed() >= WAKE_TIME_MAX {
+    while let Err(problem) = confirm_everywhere(access, shards, question, CONFIRM_TIMEOUT).await {
+        if started.elapsed() >= WAKE_TIMEOUT {
             return Err(MoveError::NotReady(problem));
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     let begun = Instant::now();
-    let confirmed = confirm_everywhere(access, shards, question, CONFIRM_TIME_MAX).await;
+    let confirmed = confirm_everywhere(access, shards, question, CONFIRM_TIMEOUT).await;
     let bytes = confirmed.map_err(MoveError::NotReady)?.bytes;
     let expected = begun.elapsed();
     if expected > pause_max {
@@ -144,7 +146,7 @@ pub(in crate::cluster) async fn adopted_bytes(
     vaults: &[VaultRef],
 ) -> Option<u64> {
     let question = Question::Ready(vaults);
-    let adopted = confirm_everywhere(access, (shard, shard), question, CONFIRM_TIME_MAX).await;
+    let adopted = confirm_everywhere(access, (shard, shard), question, CONFIRM_TIMEOUT).await;
     Some(adopted.ok()?.bytes)
 }
 

@@ -12,7 +12,7 @@ use ledger_proto::internal::reports_client::ReportsClient;
 use ledger_proto::internal::{
     ArrivingReplica, FollowedLeader, ReportRequest, ReportResponse, StuckReplica,
 };
-use ledger_router::planner::{QUIET_AFTER, REPORT_INTERVAL};
+use ledger_router::planner::{REPORT_INTERVAL, REPORT_TIMEOUT};
 use ledger_shard::{DiskSpace, Store};
 use ledger_types::{NodeId, ReplicaId, ShardId};
 use tokio::sync::{Notify, watch};
@@ -186,7 +186,7 @@ impl Reporter {
             let has_quorum =
                 answers.values().any(|one| is_followed(NodeId(one.leader), &answers, &voters));
             if has_quorum && !self.access.directory.copy.holds_all_vaults() {
-                readiness.confirm_quorum(sent_ms, QUIET_AFTER);
+                readiness.confirm_quorum(sent_ms, REPORT_TIMEOUT);
             }
             if let Some(leader) = find_leader(&answers, &voters) {
                 return answers.remove(&leader);

@@ -91,7 +91,7 @@ impl ShardLoads {
             term: status.term,
             bytes: samples.bytes,
             writes_per_second: samples.writes.update(now, shards.writes_proposed(shard)),
-            reads_per_second: samples.reads.update(now, shards.reads_answered(shard)),
+            reads_per_second: samples.reads.update(now, shards.reads_served(shard)),
             busiest_vaults: Vec::new(),
         }
     }

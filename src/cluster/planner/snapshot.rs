@@ -9,7 +9,7 @@ use std::time::Duration;
 use ledger_proof::Threshold;
 use ledger_proof::system_entity::{NodeEntity, NodeState, ShardEntity};
 use ledger_router::planner::{
-    ClusterView, Neighbor, PlanReason, PlanRefusal, PlannerSettings, QUIET_AFTER, ReplicaChange,
+    ClusterView, Neighbor, PlanBlocker, PlanReason, PlannerSettings, REPORT_TIMEOUT, ReplicaChange,
     ReportTable,
 };
 use ledger_shard::StateReader;
@@ -42,7 +42,7 @@ pub struct ClusterSnapshot {
     /// Number of removed replicas that are not destroyed yet, by node.
     pub leftovers: BTreeMap<NodeId, usize>,
     /// What blocked changes in the last plan.
-    pub obstacles: Vec<PlanRefusal>,
+    pub obstacles: Vec<PlanBlocker>,
 }
 
 impl ClusterPlanner {
@@ -110,7 +110,7 @@ impl ClusterSnapshot {
     /// True if every live node has had time to report to this leader. Before that, a dry run would consider nodes lost.
     pub fn is_settled(&self) -> bool {
         let members = self.nodes.iter().filter(|node| node.state != NodeState::Removed);
-        self.led_for > QUIET_AFTER
+        self.led_for > REPORT_TIMEOUT
             || members.map(|node| node.id).all(|node| self.reports.report(node).is_some())
     }
 
@@ -124,7 +124,7 @@ impl ClusterSnapshot {
                     let is_successor = |node: &&Arc<NodeEntity>| {
                         node.state == NodeState::Active
                             && node.name == old.name
-                            && self.reports.silence(self.now, node.id) <= QUIET_AFTER
+                            && self.reports.silence(self.now, node.id) <= REPORT_TIMEOUT
                     };
                     old.state == NodeState::Removed
                         && self.nodes.iter().any(|one| is_successor(&one))

@@ -21,7 +21,7 @@ use crate::cluster::hand_over::hand_over;
 /// Maximum expected write pause of a vault move. Higher than for operators, who can retry at a quieter time, which a
 /// hot shard never has.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-const HAND_OVER_TIME_MAX: Duration = Duration::from_secs(30);
+const VAULT_MOVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of attempts per batch of vaults.
 const ATTEMPTS_MAX: usize = 5;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
@@ -31,14 +31,14 @@ const PAGE_VAULTS: usize = 1_000;
 pub(super) async fn split(access: ClusterAccess, hot: ShardLoad) {
     let (shard, writes) = (hot.shard.0, hot.writes_per_second);
     info!(shard, writes, "splitting hot shard");
-    match hand_half_over(&access, hot).await {
+    match move_half_of_load(&access, hot).await {
         Ok((target, vaults)) => info!(shard, to = target.0, vaults, "split hot shard"),
         Err(obstacle) => warn!(shard, obstacle, "failed to split hot shard completely"),
     }
 }
 
 /// Returns the new shard and how many vaults it got.
-async fn hand_half_over(
+async fn move_half_of_load(
     access: &ClusterAccess,
     hot: ShardLoad,
 ) -> Result<(ShardId, usize), String> {
@@ -61,7 +61,7 @@ async fn hand_half_over(
         other => return Err(format!("failed to create the new shard: {other:?}")),
     };
     for vaults in chosen.chunks(HAND_OVER_VAULTS_MAX) {
-        hand_all_over(access, vaults, (source, target)).await?;
+        move_vault_batch(access, vaults, (source, target)).await?;
     }
     Ok((target, chosen.len()))
 }
@@ -80,7 +80,7 @@ fn active_vaults(access: &ClusterAccess, shard: ShardId) -> Vec<VaultRef> {
 }
 
 /// Moves a batch of vaults, with retries: a busy node that fails to confirm one attempt may confirm the next.
-async fn hand_all_over(
+async fn move_vault_batch(
     access: &ClusterAccess,
     vaults: &[VaultRef],
     (source, target): (ShardId, ShardId),
@@ -99,7 +99,7 @@ async fn hand_all_over(
             return Ok(());
         }
         let request = BeginHandOver { source, target, vaults };
-        match hand_over(access, request, (PAUSE_MAX, HAND_OVER_TIME_MAX)).await {
+        match hand_over(access, request, (PAUSE_MAX, VAULT_MOVE_TIMEOUT)).await {
             Ok(moved) if moved.owner == target => return Ok(()),
             Ok(_) => obstacle = "a node did not confirm in time".to_owned(),
             Err(error) => obstacle = error.to_string(),

@@ -20,7 +20,7 @@ use super::adopting::{Adoptions, adopt_missed};
 use super::closed_vaults::is_closed;
 use super::{ClusterAccess, recovery_of};
 use crate::cluster::commands::{propose_anywhere, system_entry};
-use crate::cluster::described::{VaultStep, are_taken, do_next_voters_confirm};
+use crate::cluster::described::{VaultStep, are_taken, new_voters_confirm};
 use crate::cluster::hand_over::catch_up;
 use crate::shards::propose_to_vault;
 
@@ -87,7 +87,7 @@ pub(in crate::cluster) async fn is_confirmed(
         let epoch = recovery_of(access, *shard).map(|recovery| recovery.epoch);
         let (Some(entity), Some(epoch)) = (directory.shard(*shard), epoch) else { return false };
         let is_open = move |found: &DescribedReplica| found.reopened_epoch == epoch;
-        return vaults.is_empty() && do_next_voters_confirm(access, &entity, is_open).await;
+        return vaults.is_empty() && new_voters_confirm(access, &entity, is_open).await;
     }
     let step = |vault: &VaultRef| VaultStep {
         vault: *vault,

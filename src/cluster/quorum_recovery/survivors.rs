@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ledger_proof::system_entity::{NodeState, ShardEntity};
 use ledger_proto::internal::DescribedReplica;
-use ledger_router::planner::PlanRefusal;
+use ledger_router::planner::PlanBlocker;
 use ledger_shard::{QuorumRecovery, Role, wall_clock_ns};
 use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 use tokio::task::JoinSet;
@@ -50,7 +50,7 @@ pub struct LostShard {
 pub async fn lost_shards(
     access: &ClusterAccess,
     lost: &BTreeSet<NodeId>,
-) -> Result<Vec<LostShard>, PlanRefusal> {
+) -> Result<Vec<LostShard>, PlanBlocker> {
     let directory = &access.directory.copy;
     let nodes = directory.nodes().into_iter().filter(|node| node.state != NodeState::Removed);
     let (gone, left): (Vec<NodeId>, Vec<NodeId>) =
@@ -78,7 +78,7 @@ pub async fn lost_shards(
         survivors.retain(|one| entity.replicas.iter().any(|it| it.replica_id == one.replica_id));
         survivors.sort_unstable_by(|one, other| other.cmp(one));
         match survivors.is_empty() {
-            true => Err(PlanRefusal::ShardLost { shard: entity.id }),
+            true => Err(PlanBlocker::ShardLost { shard: entity.id }),
             false => Ok(LostShard { entity, survivors }),
         }
     };
@@ -124,12 +124,14 @@ fn check_lost(
     lost: &BTreeSet<NodeId>,
     is_removed: impl Fn(NodeId) -> bool,
     answers: &[(NodeId, Described)],
-) -> Result<(), PlanRefusal> {
+) -> Result<(), PlanBlocker> {
     for (node, described) in answers {
         let node = *node;
         match (described, lost.contains(&node)) {
-            (Some(_), true) => return Err(PlanRefusal::NodeAlive { node }),
-            (None, false) if !is_removed(node) => return Err(PlanRefusal::NodeSilent { node }),
+            (Some(_), true) => return Err(PlanBlocker::NodeAlive { node }),
+            (None, false) if !is_removed(node) => {
+                return Err(PlanBlocker::NodeUnresponsive { node });
+            }
             _ => {}
         }
     }
@@ -143,14 +145,14 @@ pub async fn recover_directory(
     access: &ClusterAccess,
     peers: &PeerState,
     lost: &BTreeSet<NodeId>,
-) -> Result<(), PlanRefusal> {
+) -> Result<(), PlanBlocker> {
     let (shard, own) = (ShardId::SYSTEM, access.identity.node);
-    let refused = PlanRefusal::MajorityAlive { shard };
+    let refused = PlanBlocker::MajorityAlive { shard };
     if lost.contains(&own) {
-        return Err(PlanRefusal::NodeAlive { node: own });
+        return Err(PlanBlocker::NodeAlive { node: own });
     }
     let Some(status) = access.shards.status(shard) else {
-        return Err(PlanRefusal::ShardLost { shard });
+        return Err(PlanBlocker::ShardLost { shard });
     };
     if status.conf_state.voters != [status.replica_id.0] {
         if status.leader.is_some() {
@@ -162,7 +164,7 @@ pub async fn recover_directory(
         for (node, _) in answers.iter().filter(|(_, described)| described.is_none()) {
             let entity = access.directory.copy.node(*node);
             if entity.is_some_and(|entity| peers.silent_for(entity.store_id) < gone_after()) {
-                return Err(PlanRefusal::NodeAlive { node: *node });
+                return Err(PlanBlocker::NodeAlive { node: *node });
             }
         }
         let there =
@@ -177,8 +179,8 @@ pub async fn recover_directory(
         // Ties are broken deterministically, or two replicas with the same log would both continue.
         match survivors.iter().max() {
             Some(best) if best.node == own => {}
-            Some(best) => return Err(PlanRefusal::OtherKnowsMore { shard, node: best.node }),
-            None => return Err(PlanRefusal::ShardLost { shard }),
+            Some(best) => return Err(PlanBlocker::OtherReplicaAhead { shard, node: best.node }),
+            None => return Err(PlanBlocker::ShardLost { shard }),
         }
         // Check again: while the responses were collected, the other voters may have returned and elected a leader.
         if access.shards.status(shard).is_none_or(|status| status.leader.is_some()) {
@@ -212,7 +214,7 @@ mod tests {
         };
         assert_eq!(check(&[2]), Ok(()), "node 3 was removed before");
         assert_eq!(check(&[2, 3, 9]), Ok(()));
-        assert_eq!(check(&[3]), Err(PlanRefusal::NodeSilent { node: NodeId(2) }));
-        assert_eq!(check(&[1, 2]), Err(PlanRefusal::NodeAlive { node: NodeId(1) }));
+        assert_eq!(check(&[3]), Err(PlanBlocker::NodeUnresponsive { node: NodeId(2) }));
+        assert_eq!(check(&[1, 2]), Err(PlanBlocker::NodeAlive { node: NodeId(1) }));
     }
 }

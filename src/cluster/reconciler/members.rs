@@ -21,7 +21,7 @@ use super::{Backlog, Subject, system};
 use crate::cluster::ClusterAccess;
 use crate::cluster::bundle_link::{first_unlinked, make_link};
 use crate::cluster::commands::{propose_anywhere, system_entry};
-use crate::cluster::side_tasks::SideTasks;
+use crate::cluster::side_tasks::KeyedTasks;
 
 /// Starts the replica replacements that are due. Must be called on the leader of `_system`.
 pub(super) async fn replace_replicas(access: &ClusterAccess) -> Backlog {
@@ -45,7 +45,7 @@ pub(super) async fn replace_replicas(access: &ClusterAccess) -> Backlog {
 pub(super) fn follow_directory(
     access: &ClusterAccess,
     listen_addr: SocketAddr,
-    tasks: &mut SideTasks<Subject>,
+    tasks: &mut KeyedTasks<Subject>,
 ) -> Backlog {
     let directory = &access.directory.copy;
     let (mut backlog, mut is_changing) = (Backlog::None, false);
@@ -86,7 +86,7 @@ pub(super) fn follow_directory(
 
 /// Restores the member list of replicas that lost it to corruption. Such a replica votes but follows no leader, so its
 /// shard may have no quorum. Unconfirmed membership is first confirmed in `tasks`.
-pub(super) fn name_members(access: &ClusterAccess, tasks: &mut SideTasks<Subject>) -> Backlog {
+pub(super) fn name_members(access: &ClusterAccess, tasks: &mut KeyedTasks<Subject>) -> Backlog {
     let directory = &access.directory.copy;
     let mut backlog = Backlog::None;
     for status in access.shards.statuses().into_iter().filter(|status| is_unaware(status)) {
@@ -196,7 +196,11 @@ async fn finish(access: &ClusterAccess, entity: &ShardEntity) {
             access.wait_for_change().await;
         }
         // The next check finds out whether it must be reported again.
-        outcome => debug!(shard = shard.0, ?outcome, "failed to record completed membership change; will retry"),
+        outcome => debug!(
+            shard = shard.0,
+            ?outcome,
+            "failed to record completed membership change; will retry"
+        ),
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ledger_proof::system_entity::{SystemEntity as _, TombstoneEntity, tombstone_key};
 use ledger_proto::internal::ProposeOutcome;
-use ledger_shard::boot::{is_gone, replica_here};
+use ledger_shard::boot::{is_gone, local_replica};
 use ledger_shard::system::RemoveTombstones;
 use ledger_shard::{Store, SystemCommand};
 use ledger_types::{ReplicaId, ShardId};
@@ -49,10 +49,7 @@ impl RemovedReplicas {
                     continue;
                 }
                 let (shard, replica_id) = (stone.shard.0, stone.replica_id.0);
-                info!(
-                    shard,
-                    replica_id, "destroying replica that was removed from its shard"
-                );
+                info!(shard, replica_id, "destroying replica that was removed from its shard");
                 self.destroyed.insert(stone.replica_id);
                 self.access.shards.destroy(stone.shard, stone.replica_id);
             }
@@ -72,7 +69,7 @@ impl RemovedReplicas {
         stones.retain(|stone| {
             stone.store_id == self.store.id()
                 && !self.destroyed.contains(&stone.replica_id)
-                && replica_here(&self.store, node, stone.shard) == Some(stone.replica_id)
+                && local_replica(&self.store, node, stone.shard) == Some(stone.replica_id)
         });
         stones
     }
@@ -94,7 +91,7 @@ pub(super) fn destroyed(access: &ClusterAccess, store: &Store) -> Vec<(ShardId, 
     let node = access.identity.node;
     let stones = access.directory.copy.tombstones_on(node);
     // Unreadable rows may still exist.
-    let is_destroyed = |stone: &TombstoneEntity| match replica_here(store, node, stone.shard) {
+    let is_destroyed = |stone: &TombstoneEntity| match local_replica(store, node, stone.shard) {
         Some(replica_id) => replica_id != stone.replica_id,
         None => is_gone(store, stone.shard),
     };
@@ -111,6 +108,8 @@ pub(super) async fn report(access: ClusterAccess, replicas: Vec<(ShardId, Replic
             access.wait_for_change().await;
         }
         // The next check reports it again.
-        outcome => debug!(?outcome, "failed to remove tombstones of destroyed replicas; will retry"),
+        outcome => {
+            debug!(?outcome, "failed to remove tombstones of destroyed replicas; will retry")
+        }
     }
 }

@@ -19,7 +19,7 @@ use crate::cluster::ClusterAccess;
 use crate::cluster::commands::propose_anywhere;
 use crate::cluster::described::{VaultStep, are_taken};
 use crate::cluster::feature_level::is_elastic;
-use crate::cluster::side_tasks::SideTasks;
+use crate::cluster::side_tasks::KeyedTasks;
 
 /// Initial retry backoff of a failed step; it doubles with each attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -39,7 +39,11 @@ enum Step {
 }
 
 /// Starts a task for every shard with pending vaults, unless one is already running.
-pub(super) fn begin(tasks: &mut SideTasks<ShardId>, access: &ClusterAccess, directory: &Directory) {
+pub(super) fn begin(
+    tasks: &mut KeyedTasks<ShardId>,
+    access: &ClusterAccess,
+    directory: &Directory,
+) {
     let mut waiting: BTreeMap<ShardId, Vec<VaultEntity>> = BTreeMap::new();
     for vault in directory.pending() {
         let VaultLookup::Known(entity) = directory.vault(vault) else { continue };
@@ -48,12 +52,12 @@ pub(super) fn begin(tasks: &mut SideTasks<ShardId>, access: &ClusterAccess, dire
         }
     }
     for (shard, vaults) in waiting {
-        tasks.begin(shard, see_to(access.clone(), vaults));
+        tasks.begin(shard, process_pending_vaults(access.clone(), vaults));
     }
 }
 
 /// Processes the vaults of one shard, one after the other, until a step fails repeatedly.
-async fn see_to(access: ClusterAccess, vaults: Vec<VaultEntity>) {
+async fn process_pending_vaults(access: ClusterAccess, vaults: Vec<VaultEntity>) {
     let mut is_refused = false;
     for entity in vaults {
         let (mut step, mut attempt) = (take_step(&access, &entity).await, 0);

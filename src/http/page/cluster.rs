@@ -25,7 +25,8 @@ pub(super) struct Survey {
 impl Survey {
     /// Returns the cluster's health, with the name of the reporting node.
     pub(super) async fn cluster(&self, api: &Api) -> Result<Value, Failure> {
-        let unusable = |_: ClientError| Failure::Internal("no usable node address for the web page");
+        let unusable =
+            |_: ClientError| Failure::Internal("no usable node address for the web page");
         let client = self.client(api).map_err(unusable)?;
         let health = ClusterHealth::of(&client.ask_nodes(ANSWER_TIME_MAX).await);
         let mut state = health.to_json();

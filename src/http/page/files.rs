@@ -11,7 +11,7 @@ use ledger_proof::hash;
 use super::Page;
 
 /// Browsers must revalidate on every use, because the files change with each release.
-const CACHE_CHECKED: &str = "no-cache";
+const CACHE_REVALIDATE: &str = "no-cache";
 
 const SCRIPT_TYPE: &str = "text/javascript; charset=utf-8";
 
@@ -51,6 +51,6 @@ fn send(
     };
     let headers = response.headers_mut();
     headers.insert(header::ETAG, tag);
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(CACHE_CHECKED));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(CACHE_REVALIDATE));
     response
 }

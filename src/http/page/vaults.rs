@@ -15,7 +15,7 @@ use crate::error::Failure;
 
 const VAULTS_SHOWN: u32 = 100;
 /// Timeout of the list request, which is forwarded if this node does not know all vaults.
-const LIST_TIME_MAX: Duration = Duration::from_secs(5);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns a page of vaults in order, with the token of the next page, if any.
 pub(super) async fn list(api: &Api, after: Option<Vec<u8>>) -> Result<Value, Failure> {
@@ -24,7 +24,7 @@ pub(super) async fn list(api: &Api, after: Option<Vec<u8>>) -> Result<Value, Fai
         page_token: after,
         ..v1::ListVaultsRequest::default()
     });
-    request.set_timeout(LIST_TIME_MAX);
+    request.set_timeout(LIST_TIMEOUT);
     let answer = Box::pin(api.list_vaults(request)).await?.into_inner();
     let context = api.slot().get()?;
     let vaults = answer.vaults.iter().map(|vault| vault_json(context, vault));

@@ -23,7 +23,7 @@ fn request(
     caller: &Arc<Caller>,
     pieces: &[Vec<u8>],
     arrival: Arrival,
-) -> (RequestBody, RequestPlace) {
+) -> (RequestBody, RequestPermit) {
     let place = caller.begin(Side::Client).unwrap();
     (RequestBody::new(stuck(pieces.to_vec()), &place, arrival), place)
 }
@@ -166,7 +166,7 @@ async fn response_is_charged_until_sent_and_rejected_only_if_large() {
     let (caller, held) = lone_caller(4 << 20);
     let answer = |len: usize| {
         let place = caller.begin(Side::Client).unwrap();
-        AnswerBody::new(stuck(vec![vec![1; len]]), place)
+        MeteredResponseBody::new(stuck(vec![vec![1; len]]), place)
     };
     let mut large = answer(1 << 20);
     let unread = next(&mut large).await.unwrap().unwrap();
@@ -183,7 +183,7 @@ async fn response_is_charged_until_sent_and_rejected_only_if_large() {
     for _ in 0..20 {
         let place = caller.begin(Side::Client);
         let Some(place) = place else { break };
-        let mut body = AnswerBody::new(stuck(vec![vec![1; ANSWER_BYTES_FREE]]), place);
+        let mut body = MeteredResponseBody::new(stuck(vec![vec![1; ANSWER_BYTES_FREE]]), place);
         more.push(next(&mut body).await.unwrap().unwrap().into_data().unwrap());
     }
     assert!(more.iter().all(|data| data.len() == ANSWER_BYTES_FREE));

@@ -25,7 +25,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// Idle time after which TCP keepalive checks the connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Backoff after `accept` failed for lack of descriptors or memory.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A listener with its connection limits.
 #[derive(Debug)]
@@ -74,12 +74,12 @@ impl Acceptor {
             match accepted {
                 Ok(Some(connection)) => return Poll::Ready(connection),
                 Ok(None) => {}
-                Err(error) if is_of_one_connection(&error) => {}
+                Err(error) if is_per_connection_error(&error) => {}
                 Err(error) => {
                     warn!(%error, "failed to accept connection; backing off");
                     self.connections.metrics.pauses.inc();
                     self.connections.make_room();
-                    self.pause = Some(Box::pin(tokio::time::sleep(ACCEPT_PAUSE)));
+                    self.pause = Some(Box::pin(tokio::time::sleep(ACCEPT_BACKOFF)));
                 }
             }
         }
@@ -109,7 +109,7 @@ impl Acceptor {
         }
         // A loopback address that no TCP connection can have.
         let here = SocketAddr::from((Ipv6Addr::LOCALHOST, 0));
-        let (caller, displaced) = self.connections.join_anyway(here)?;
+        let (caller, displaced) = self.connections.join_unlimited(here)?;
         caller.reached.get_or_init(|| here);
         caller.identify(Identity::local());
         Some(Connection::new(Socket::Open(Box::new(stream)), caller, displaced, self.handshake))
@@ -130,7 +130,7 @@ pub(super) async fn open(stream: TcpStream, certificates: Arc<Certificates>) -> 
 }
 
 /// True if the error concerns only this connection, not the next ones.
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_per_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
 }

@@ -52,14 +52,14 @@ pub enum Handshake {
 struct Greeting {
     handshake: Handshake,
     bytes: usize,
-    time_is_up: Pin<Box<Sleep>>,
+    timeout_timer: Pin<Box<Sleep>>,
 }
 
 impl Greeting {
     fn is_over(&self, caller: &Caller) -> bool {
         match self.handshake {
             Handshake::Http2 => self.bytes >= HTTP2_HANDSHAKE_BYTES,
-            Handshake::Http1 => caller.has_asked.load(Ordering::Relaxed),
+            Handshake::Http1 => caller.has_sent_request.load(Ordering::Relaxed),
         }
     }
 }
@@ -85,9 +85,9 @@ impl Connection {
     ) -> Connection {
         let time = Duration::from_millis(HANDSHAKE_MS_MAX);
         let greeting =
-            Greeting { handshake, bytes: 0, time_is_up: Box::pin(tokio::time::sleep(time)) };
+            Greeting { handshake, bytes: 0, timeout_timer: Box::pin(tokio::time::sleep(time)) };
         let unsent = (handshake == Handshake::Http2)
-            .then(|| WriteBuffer::new(caller.hold_anyway(Side::Client, 0)));
+            .then(|| WriteBuffer::new(caller.hold_unchecked(Side::Client, 0)));
         Connection { socket, caller, displaced: Some(displaced), greeting: Some(greeting), unsent }
     }
 
@@ -143,7 +143,7 @@ impl Connection {
             self.greeting = None;
             return false;
         }
-        if greeting.time_is_up.as_mut().poll(context).is_pending() {
+        if greeting.timeout_timer.as_mut().poll(context).is_pending() {
             return false;
         }
         self.caller.connections.metrics.silent.inc();
@@ -283,7 +283,7 @@ pub struct Caller {
     /// Connections accepted before it.
     pub(super) arrival: u64,
     pub(super) requests: AtomicUsize,
-    pub(super) has_asked: AtomicBool,
+    pub(super) has_sent_request: AtomicBool,
     /// Value of `arrivals` when its last request ended, or when it connected.
     pub(super) last_used: AtomicU64,
     pub(super) held: [AtomicU64; 2],
@@ -325,12 +325,12 @@ impl Caller {
 
     /// Reserves memory for this connection. `None` if the connection has used its share, or nothing is left.
     pub fn hold(self: &Arc<Self>, side: Side, bytes: u64) -> Option<HeldMemory> {
-        let mut held = self.hold_anyway(side, 0);
+        let mut held = self.hold_unchecked(side, 0);
         held.try_resize(bytes).then_some(held)
     }
 
     /// Charges memory that is already in use, regardless of the budget.
-    pub fn hold_anyway(self: &Arc<Self>, side: Side, bytes: u64) -> HeldMemory {
+    pub fn hold_unchecked(self: &Arc<Self>, side: Side, bytes: u64) -> HeldMemory {
         let mut held = HeldMemory { caller: self.clone(), side, bytes: 0 };
         held.resize(bytes);
         held
@@ -358,11 +358,11 @@ impl Caller {
     }
 
     /// Begins a request. `None` if there is no memory for it.
-    pub fn begin(self: &Arc<Self>, side: Side) -> Option<RequestPlace> {
+    pub fn begin(self: &Arc<Self>, side: Side) -> Option<RequestPermit> {
         let held = self.hold(side, REQUEST_BYTES_MIN)?;
         self.requests.fetch_add(1, Ordering::Relaxed);
-        self.has_asked.store(true, Ordering::Relaxed);
-        Some(RequestPlace { held })
+        self.has_sent_request.store(true, Ordering::Relaxed);
+        Some(RequestPermit { held })
     }
 }
 
@@ -377,7 +377,7 @@ pub struct HeldMemory {
 impl HeldMemory {
     /// Charges more memory to the same connection that is already in use.
     pub fn another(&self, bytes: u64) -> HeldMemory {
-        self.caller.hold_anyway(self.side, bytes)
+        self.caller.hold_unchecked(self.side, bytes)
     }
 
     /// Counts a rejection for lack of memory and returns the error.
@@ -438,11 +438,11 @@ impl Drop for HeldMemory {
 
 /// A request in progress: its connection is not idle.
 #[derive(Debug)]
-pub struct RequestPlace {
+pub struct RequestPermit {
     held: HeldMemory,
 }
 
-impl RequestPlace {
+impl RequestPermit {
     /// The memory that it holds.
     pub fn held(&self) -> &HeldMemory {
         &self.held
@@ -454,7 +454,7 @@ impl RequestPlace {
     }
 }
 
-impl Drop for RequestPlace {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         let caller = &self.held.caller;
         let arrivals = caller.connections.arrivals.load(Ordering::Relaxed);
@@ -480,8 +480,8 @@ mod tests {
         let (stream, _) = listener.accept().await.unwrap();
         let (caller, _) = lone_caller(1 << 20);
         let (_kept, displaced) = oneshot::channel();
-        let time_is_up = Box::pin(tokio::time::sleep(Duration::from_millis(10)));
-        let greeting = Greeting { handshake: Handshake::Http2, bytes: 0, time_is_up };
+        let timeout_timer = Box::pin(tokio::time::sleep(Duration::from_millis(10)));
+        let greeting = Greeting { handshake: Handshake::Http2, bytes: 0, timeout_timer };
         let mut connection = Connection {
             socket: Socket::Opening(Box::pin(open(stream, Arc::new(localhost())))),
             caller,

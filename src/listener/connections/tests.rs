@@ -128,5 +128,5 @@ fn local_administrator_bypasses_connection_limit() {
     let all = connections(1, 1);
     let (first, _close) = all.join(from("::1")).unwrap();
     let _busy = first.begin(Side::Client).unwrap();
-    assert!(all.join(from("::1")).is_none() && all.join_anyway(from("::1")).is_some());
+    assert!(all.join(from("::1")).is_none() && all.join_unlimited(from("::1")).is_some());
 }

@@ -15,7 +15,7 @@ use ledger_types::{NodeId, StoreId};
 
 use super::PeerState;
 use super::live::Speaker;
-use crate::membership::promises::ClusterStanding;
+use crate::membership::promises::BootstrapState;
 use crate::membership::proof::{Purpose, Statement};
 use crate::membership::services::{AddressBook, Membership};
 
@@ -65,7 +65,9 @@ impl PeerState {
         book: &dyn AddressBook,
     ) -> Result<AuthenticatedPeer, Refusal> {
         let Some(identity) = identity else {
-            return Err(self.refusal(RefusalReason::Malformed, "the handshake has no peer identity"));
+            return Err(
+                self.refusal(RefusalReason::Malformed, "the handshake has no peer identity")
+            );
         };
         self.check_cluster(identity)?;
         let proof = identity.proof.clone().unwrap_or_default();
@@ -109,8 +111,11 @@ impl PeerState {
     /// Checks that the sender uses this node's protocol version and claims to be in its cluster.
     fn check_cluster(&self, identity: &PeerIdentity) -> Result<(), Refusal> {
         let refuse = |reason, detail: &str| Err(self.refusal(reason, detail));
-        let ClusterStanding::Member(own) = self.standing() else {
-            return refuse(RefusalReason::NotBootstrapped, "this node has not joined a cluster yet");
+        let BootstrapState::Member(own) = self.standing() else {
+            return refuse(
+                RefusalReason::NotBootstrapped,
+                "this node has not joined a cluster yet",
+            );
         };
         self.check_protocol(identity.protocol_version)?;
         match peers::cluster("cluster_id", &identity.cluster_id) {

@@ -12,7 +12,7 @@ use ledger_types::StoreId;
 
 use super::authentication::{AuthenticatedPeer, HandshakeSide};
 use super::live::{Introduction, Speaker};
-use super::{LocalNode, PeerState, StandingState};
+use super::{LocalNode, MembershipState, PeerState};
 use crate::membership::metrics::add;
 use crate::membership::proof::{Purpose, Statement};
 use crate::membership::record::{SeenBoots, boots_row};
@@ -113,7 +113,7 @@ impl PeerState {
     }
 
     /// Authenticates and admits a node that connects to this one. A rejection is signed if the node is authenticated.
-    pub(crate) fn check_introduction(
+    pub(crate) fn check_handshake(
         &self,
         identity: Option<&PeerIdentity>,
         book: &dyn AddressBook,
@@ -211,7 +211,8 @@ impl PeerState {
         if version == PROTOCOL_VERSION {
             return Ok(());
         }
-        let detail = format!("unsupported protocol version {version}; this node speaks {PROTOCOL_VERSION}");
+        let detail =
+            format!("unsupported protocol version {version}; this node speaks {PROTOCOL_VERSION}");
         Err(self.refusal(RefusalReason::ProtocolVersion, detail))
     }
 
@@ -256,7 +257,7 @@ impl PeerState {
 
     fn highest_boots(
         &self,
-        inner: &StandingState,
+        inner: &MembershipState,
         store: StoreId,
     ) -> Result<SeenBoots, StateError> {
         if let Some(known) = inner.boots.get(&store) {

@@ -23,9 +23,9 @@ pub(crate) fn gone_after() -> Duration {
 
 /// How long `StillAlive` rejections must continue before they count as permanent. An earlier process of the same node
 /// would have exceeded [`SILENCE`] by then.
-pub(crate) const DOUBT_TIME_MAX: Duration = Duration::from_secs(20);
+pub(crate) const STILL_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Rejections that are further apart than this do not count as continuous.
-pub(crate) const DOUBT_GAP_MAX: Duration = Duration::from_secs(5);
+pub(crate) const STILL_ALIVE_GAP_MAX: Duration = Duration::from_secs(5);
 
 /// A process that represents a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct Speaker {
     pub(crate) instance: [u8; 16],
 }
 
-struct HeardStore {
+struct LiveStore {
     speaker: Speaker,
     at: Instant,
     streams_open: usize,
@@ -58,7 +58,7 @@ pub(crate) enum Introduction {
 /// The stores that have contacted this process.
 pub(crate) struct LiveStores {
     began: Instant,
-    heard: BTreeMap<StoreId, HeardStore>,
+    heard: BTreeMap<StoreId, LiveStore>,
 }
 
 impl LiveStores {
@@ -89,7 +89,7 @@ impl LiveStores {
                 Ordering::Equal | Ordering::Greater => {}
             }
         }
-        self.heard.insert(speaker.store, HeardStore { speaker, at: now, streams_open });
+        self.heard.insert(speaker.store, LiveStore { speaker, at: now, streams_open });
         Introduction::Welcome
     }
 

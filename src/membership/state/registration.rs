@@ -10,7 +10,7 @@ use ledger_proto::internal::{JoinRequest, Joined, PeerIdentity, Proof};
 use ledger_types::{ClusterId, StoreId};
 
 use super::PeerState;
-use crate::membership::promises::ClusterStanding;
+use crate::membership::promises::BootstrapState;
 use crate::membership::proof::{Purpose, Statement};
 use crate::membership::record::StateError;
 use crate::membership::record::{ROW_REGISTRATION, Registration};
@@ -45,7 +45,7 @@ impl PeerState {
     }
 
     /// True if the response has this node's own ID and cluster.
-    pub(crate) fn is_own_place(&self, joined: &Joined) -> bool {
+    pub(crate) fn is_own_registration(&self, joined: &Joined) -> bool {
         let inner = self.inner.lock();
         inner.membership.as_ref().is_some_and(|row| {
             joined.node_id == row.node.0 && joined.cluster_id == row.genesis.cluster().0
@@ -95,8 +95,8 @@ impl PeerState {
     /// The identity that a join request claims.
     pub(super) fn join_identity(&self, request: &JoinRequest) -> PeerIdentity {
         let cluster = match self.standing() {
-            ClusterStanding::Member(cluster) => cluster,
-            ClusterStanding::Alone | ClusterStanding::Promised(_) => ClusterId::default(),
+            BootstrapState::Member(cluster) => cluster,
+            BootstrapState::Alone | BootstrapState::Promised(_) => ClusterId::default(),
         };
         PeerIdentity {
             cluster_id: peers::wire_cluster(Some(cluster)),

@@ -11,8 +11,8 @@ use ledger_types::StoreId;
 
 use super::PeerState;
 use super::authentication::AuthenticatedPeer;
-use super::live::{DOUBT_GAP_MAX, DOUBT_TIME_MAX, Speaker};
-use crate::membership::promises::ClusterStanding;
+use super::live::{STILL_ALIVE_GAP_MAX, STILL_ALIVE_TIMEOUT, Speaker};
+use crate::membership::promises::BootstrapState;
 use crate::membership::proof::{Purpose, Statement};
 use crate::membership::record::StateError;
 use crate::membership::record::{ROW_VOTERS, StoreRejection, Voter, encode_voters};
@@ -29,7 +29,9 @@ impl Rejection {
     fn is_final(&self) -> bool {
         match self.reason {
             RefusalReason::Removed | RefusalReason::RolledBack => true,
-            RefusalReason::StillAlive => self.last.duration_since(self.first) >= DOUBT_TIME_MAX,
+            RefusalReason::StillAlive => {
+                self.last.duration_since(self.first) >= STILL_ALIVE_TIMEOUT
+            }
             _ => false,
         }
     }
@@ -44,7 +46,7 @@ impl Rejections {
     fn note(&mut self, voter: StoreId, reason: RefusalReason, now: Instant) -> bool {
         let known = self.0.get(&voter);
         let goes_on = known.filter(|known| {
-            let is_pause = now.saturating_duration_since(known.last) > DOUBT_GAP_MAX;
+            let is_pause = now.saturating_duration_since(known.last) > STILL_ALIVE_GAP_MAX;
             known.reason == reason && !(is_pause && reason == RefusalReason::StillAlive)
         });
         let is_news = goes_on.is_none();
@@ -122,7 +124,7 @@ impl PeerState {
     /// store was removed, copied or rolled back. Fewer rejections are logged and counted in
     /// `ledger_peer_rejecting_voters`, and the node keeps retrying.
     pub(crate) fn turned_away(&self, refusal: &Refusal) {
-        let ClusterStanding::Member(own) = self.standing() else { return };
+        let BootstrapState::Member(own) = self.standing() else { return };
         let own_process = self.speaker();
         let voters = self.voters();
         let is_by = |voter: &&Voter| {
@@ -172,8 +174,8 @@ impl PeerState {
 }
 
 /// How long `StillAlive` rejections must continue before they count as permanent.
-pub(crate) const fn doubt_time_max() -> Duration {
-    DOUBT_TIME_MAX
+pub(crate) const fn still_alive_timeout() -> Duration {
+    STILL_ALIVE_TIMEOUT
 }
 
 #[cfg(test)]
@@ -217,7 +219,7 @@ mod tests {
         assert_eq!(count(20), 1);
         assert_eq!([count(26), count(31)], [0; 2], "it was let in meanwhile");
         assert!(
-            DOUBT_TIME_MAX > crate::membership::state::live::SILENCE,
+            STILL_ALIVE_TIMEOUT > crate::membership::state::live::SILENCE,
             "an ordinary restart is let in before"
         );
     }

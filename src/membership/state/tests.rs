@@ -60,7 +60,7 @@ async fn handshake_rejects_copy_after_peer_restart() {
     let reason = |state: &PeerState| {
         let to = (second.state.local().store, &*again.draw_challenge());
         let identity = state.prove(state.identity(), Purpose::Introduce, to);
-        let checked = again.check_introduction(Some(&identity), &*second.book);
+        let checked = again.check_handshake(Some(&identity), &*second.book);
         checked.err().map(|refusal| refusal.reason())
     };
     assert_eq!(reason(&twin), Some(RefusalReason::RolledBack));
@@ -124,7 +124,7 @@ async fn rejection_stops_node_only_with_quorum() {
     assert_eq!((first.state.fault(), reported()), (None, 1));
 
     let introduced = introduction(&first, &second.state, |_| ()).await;
-    let peer = first.state.check_introduction(Some(&introduced), &*first.book).expect("a member");
+    let peer = first.state.check_handshake(Some(&introduced), &*first.book).expect("a member");
     first.state.accepted_by(&peer);
     assert_eq!(reported(), 0, "it was let in again");
     first.state.turned_away(&removed(&third));
@@ -187,7 +187,7 @@ async fn rejection_is_not_signed_for_unverified_store() {
     second.book.set(NodeId(3), "127.0.0.1:1", Membership::Removed(StoreId([3; 16])));
     let victim = PeerIdentity { node_id: 3, ..first.state.identity() };
     let claimed = introduction(&second, &impostor(&first, 3), |own| *own = victim).await;
-    let refusal = second.state.check_introduction(Some(&claimed), &*second.book).unwrap_err();
+    let refusal = second.state.check_handshake(Some(&claimed), &*second.book).unwrap_err();
     first.state.turned_away(&refusal);
     assert_eq!(first.state.fault(), None, "a relayed refusal does not stop the victim");
     assert!(refusal.signature.is_empty());

@@ -52,9 +52,8 @@ impl CosignService {
         self.wait_for_size(&asked).await?;
         let rounds = &self.services.read_rounds;
         let round = rounds.recent(&self.services.access.shards, asked.shard, WAIT_MAX).await;
-        let round = round.map_err(|refusal| {
-            (Reason::Behind, format!("ReadIndex failed: {refusal:?}"))
-        })?;
+        let round =
+            round.map_err(|refusal| (Reason::Behind, format!("ReadIndex failed: {refusal:?}")))?;
         let seen = self.read_log(&asked)?;
         if let Err(refused) = check(&asked, &seen, round) {
             if refused.0 == Reason::Contradiction {
@@ -77,12 +76,17 @@ impl CosignService {
     fn check_sender(&self, asked: &CosignInput) -> Result<(), RefusalText> {
         let own = &self.services.access.identity;
         if asked.cluster != own.cluster {
-            return Err((Reason::OtherCluster, format!("this node belongs to cluster {}", own.cluster)));
+            return Err((
+                Reason::OtherCluster,
+                format!("this node belongs to cluster {}", own.cluster),
+            ));
         }
         let sender = self.services.access.directory.copy.node_of_store(StoreId(asked.store.0));
         match sender.filter(|node| node.state != NodeState::Removed) {
             Some(_) => Ok(()),
-            None => Err((Reason::UnknownStore, "the requesting store is not a known member".to_owned())),
+            None => {
+                Err((Reason::UnknownStore, "the requesting store is not a known member".to_owned()))
+            }
         }
     }
 
@@ -90,7 +94,10 @@ impl CosignService {
     fn row(&self, asked: &CosignInput) -> Result<VaultRow, RefusalText> {
         let row = self.services.access.reader.tip(asked.vault).map_err(not_read)?;
         if self.services.quarantine.holds(asked.vault) {
-            return Err((Reason::NoReplica, "the local replica of the vault is in quarantine".to_owned()));
+            return Err((
+                Reason::NoReplica,
+                "the local replica of the vault is in quarantine".to_owned(),
+            ));
         }
         if row.is_released || row.owner != asked.shard || row.log_epoch != asked.log_epoch {
             let detail = format!("local owner is shard {}, log epoch {}", row.owner, row.log_epoch);
@@ -102,7 +109,8 @@ impl CosignService {
     async fn wait_for_size(&self, asked: &CosignInput) -> Result<(), RefusalText> {
         let is_reached = || self.row(asked).map(|row| row.log_size >= asked.size);
         let reached = self.services.blocks.wait_until(asked.vault, is_reached);
-        let behind = |_| (Reason::Behind, "the local log has not reached the requested size".to_owned());
+        let behind =
+            |_| (Reason::Behind, "the local log has not reached the requested size".to_owned());
         tokio::time::timeout(WAIT_MAX, reached).await.map_err(behind)?
     }
 
@@ -145,9 +153,10 @@ fn check(asked: &CosignInput, seen: &LocalLog, round: ReadRound) -> Result<(), R
     }
     match seen.next {
         // Its block was, or may have been, acknowledged before the round began.
-        Some(index) if index <= round.index => {
-            Err((Reason::Outdated, "a later block was committed before the ReadIndex round".to_owned()))
-        }
+        Some(index) if index <= round.index => Err((
+            Reason::Outdated,
+            "a later block was committed before the ReadIndex round".to_owned(),
+        )),
         _ => Ok(()),
     }
 }

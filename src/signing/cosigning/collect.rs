@@ -29,11 +29,11 @@ use crate::signing::signer::LogHead;
 use crate::transport::channels::NodeChannel;
 
 /// Timeout for collecting enough cosignatures.
-const COLLECT_MAX: Duration = Duration::from_millis(1_500);
+const COLLECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 const ANSWER_MAX: Duration = Duration::from_millis(1_200);
 /// Remaining timeout for the other voters once one reports later blocks. A prompt retry with those blocks is more
 /// likely to succeed.
-const OUTDATED_TIME_MAX: Duration = Duration::from_millis(50);
+const OUTDATED_TIMEOUT: Duration = Duration::from_millis(50);
 /// Retry delay for a voter that was lagging or unreachable.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -162,7 +162,7 @@ pub async fn collect(
             asked.spawn(ask(channel, voter, cosign, checkpoint.clone()));
         }
     }
-    let mut give_up_at = Instant::now() + COLLECT_MAX;
+    let mut give_up_at = Instant::now() + COLLECT_TIMEOUT;
     while !voters.is_enough_for_all(&keys) {
         let Ok(Some(answer)) = timeout_at(give_up_at, asked.join_next()).await else { break };
         match answer.expect("a cosign request task neither panics nor is aborted") {
@@ -176,7 +176,7 @@ pub async fn collect(
             }
             VoterAnswer::Outdated => {
                 outdated += 1;
-                give_up_at = give_up_at.min(Instant::now() + OUTDATED_TIME_MAX);
+                give_up_at = give_up_at.min(Instant::now() + OUTDATED_TIMEOUT);
             }
             VoterAnswer::Nothing => {}
         }

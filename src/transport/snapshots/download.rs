@@ -28,7 +28,7 @@ use crate::transport::channels::backoff;
 /// Timeout for connecting, and for opening a stream.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
 /// After this many rejected chunks, the sender's files are assumed to be corrupt.
-const PIECES_REFUSED_MAX: u32 = 3;
+const CHUNKS_REJECTED_MAX: u32 = 3;
 /// Size of a message in addition to its chunk.
 const OVERHEAD_BYTES: usize = 4096;
 
@@ -139,7 +139,7 @@ impl Download {
         loop {
             match self.run_once(store.clone()).await {
                 Err(FetchError::Snapshot(SnapshotError::FileDigest { .. }))
-                    if self.pieces_refused + 1 < PIECES_REFUSED_MAX =>
+                    if self.pieces_refused + 1 < CHUNKS_REJECTED_MAX =>
                 {
                     self.pieces_refused += 1;
                 }
@@ -217,7 +217,7 @@ impl Download {
         }
         if let LinkError::Piece(refused) = error {
             self.pieces_refused += 1;
-            if !is_senders_fault(&refused) || self.pieces_refused >= PIECES_REFUSED_MAX {
+            if !is_senders_fault(&refused) || self.pieces_refused >= CHUNKS_REJECTED_MAX {
                 return Err(refused.into());
             }
             warn!(shard = %self.manifest.shard, error = %refused, "rejected snapshot chunk");
@@ -292,7 +292,7 @@ fn is_senders_fault(error: &SnapshotError) -> bool {
         SnapshotError::ChunkDigest { .. }
             | SnapshotError::ChunkLength { .. }
             | SnapshotError::FileDigest { .. }
-            | SnapshotError::WrongPlace { .. }
+            | SnapshotError::UnexpectedOffset { .. }
     )
 }
 

@@ -28,7 +28,7 @@ use crate::limits::admission::{Rate, TokenBucket};
 use crate::membership::{AddressBook, Membership};
 
 /// Maximum number of chunks per stream that are read but not sent yet.
-const PIECES_QUEUED_MAX: usize = 4;
+const CHUNKS_QUEUED_MAX: usize = 4;
 /// Minimum interval between two progress reports on a snapshot to its shard.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// Burst size of the rate limiter, as a duration at the full rate.
@@ -36,7 +36,7 @@ const BURST: Duration = Duration::from_millis(100);
 /// Minimum chunk size at a low rate.
 const PIECE_BYTES_MIN: u64 = 16 * 1024;
 /// At a low rate, chunks shrink so that this many are sent per second. Otherwise the receiver would time out.
-const PIECES_PER_SECOND_MIN: u64 = 4;
+const CHUNKS_PER_SECOND_MIN: u64 = 4;
 
 /// Limits for serving snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,14 +110,18 @@ impl SnapshotServer {
     }
 
     fn open(self: &Arc<Self>, request: FetchRequest) -> ReceiverStream<Outcome> {
-        let (pieces, answer) = mpsc::channel(PIECES_QUEUED_MAX);
+        let (pieces, answer) = mpsc::channel(CHUNKS_QUEUED_MAX);
         match self.admit(request) {
             Ok((fetch, shard, permit)) => {
-                let stream = PieceStream { server: self.clone(), shard, pieces, _permit: permit };
+                let stream = ChunkStream { server: self.clone(), shard, pieces, _permit: permit };
                 tokio::spawn(stream.run(fetch));
             }
             Err(refused) => {
-                warn!(reason = refused.0.as_str_name(), detail = refused.1, "rejected snapshot request");
+                warn!(
+                    reason = refused.0.as_str_name(),
+                    detail = refused.1,
+                    "rejected snapshot request"
+                );
                 pieces.try_send(Ok(refusal(refused))).expect("the channel is new");
             }
         }
@@ -171,7 +175,10 @@ impl SnapshotServer {
         match self.streams.clone().try_acquire_owned() {
             Ok(permit) => Ok((fetch, shard, permit)),
             Err(tokio::sync::TryAcquireError::NoPermits) => {
-                let detail = format!("already sending {} snapshots, which is the limit", self.limits.streams_max);
+                let detail = format!(
+                    "already sending {} snapshots, which is the limit",
+                    self.limits.streams_max
+                );
                 Err((FetchRefusalReason::Busy, detail))
             }
             Err(tokio::sync::TryAcquireError::Closed) => {
@@ -203,20 +210,20 @@ impl SnapshotServer {
     }
 
     fn piece_bytes(&self) -> usize {
-        let at_rate = self.limits.bytes_per_second / PIECES_PER_SECOND_MIN;
+        let at_rate = self.limits.bytes_per_second / CHUNKS_PER_SECOND_MIN;
         let bytes = at_rate.clamp(PIECE_BYTES_MIN, CHUNK_BYTES_MAX as u64);
         usize::try_from(bytes).expect("bounded by the chunk size")
     }
 }
 
-struct PieceStream {
+struct ChunkStream {
     server: Arc<SnapshotServer>,
     shard: ShardId,
     pieces: mpsc::Sender<Outcome>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl PieceStream {
+impl ChunkStream {
     async fn run(self, fetch: FetchInput) {
         let (id, shard) = (SnapshotId(fetch.snapshot), self.shard);
         info!(%shard, snapshot = %id, to = %fetch.node, file = fetch.file, offset = fetch.offset,

@@ -21,7 +21,7 @@ use crate::transport::forwarding_proof::MemberPass;
 use pair::{
     CLUSTER, Pair, RECEIVER, SENDER, SHARD, UNKNOWN_PEER, last_key, until, value_of, vault,
 };
-use senders::{BadSender, Behaviour, BreakingWire, ReportLog, listen};
+use senders::{BadSender, Behaviour, BreakingProxy, ReportLog, listen};
 
 fn serve_limits() -> ServeLimits {
     ServeLimits::at_rate(1 << 30)
@@ -94,7 +94,7 @@ async fn fetch_resumes_after_broken_connection() {
     let pair = Pair::start().await;
     let (_, server_reported, address) = serving(&pair, serve_limits()).await;
     let bytes = pair.manifest.bytes();
-    let wire = BreakingWire::to(address, bytes / 2).await;
+    let wire = BreakingProxy::to(address, bytes / 2).await;
     let (fetcher, reported) = fetching(&pair, &wire.address, fetch_limits());
     fetcher.fetch(wish(&pair.manifest));
     let (shard, id) = (SHARD, pair.manifest.id);
@@ -153,7 +153,7 @@ async fn serve_makes_third_stream_wait() {
     until("both streams are open", || server.streams_open() == 2).await;
     assert_eq!(refusal(&address, request).await, FetchRefusalReason::Busy);
     assert!(!reported.progress.lock().is_empty());
-    let wire = BreakingWire::to(address, u64::MAX).await;
+    let wire = BreakingProxy::to(address, u64::MAX).await;
     let (fetcher, fetched) = fetching(&pair, &wire.address, fetch_limits());
     fetcher.fetch(wish(&pair.manifest));
     until("the fetcher has retried", || wire.connections.load(Ordering::Relaxed) > 2).await;
@@ -240,7 +240,7 @@ async fn serve_closes_open_streams_on_shutdown() {
 async fn fetch_fails_immediately_for_unknown_snapshot() {
     let pair = Pair::start().await;
     let (_, _, address) = serving(&pair, serve_limits()).await;
-    let wire = BreakingWire::to(address, u64::MAX).await;
+    let wire = BreakingProxy::to(address, u64::MAX).await;
     let (fetcher, reported) = fetching(&pair, &wire.address, fetch_limits());
     let mut manifest = pair.manifest.clone();
     manifest.id = SnapshotId([7; 16]);

@@ -13,14 +13,14 @@ use prost::Message as _;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::super::fairness::ask_about_nothing;
+use super::super::fairness::request_cosignatures_for_missing_vaults;
 use super::super::harness::*;
 use super::super::raw_call::{self, Line};
-use super::super::unknown_peers::{self, join_as_one_more, try_probe};
+use super::super::unknown_peers::{self, join_with_random_name, try_probe};
 use super::MIB;
 use super::attacker::{
-    ANSWER_TIME_MAX, Broken, Crowd, ELSEWHERE, GREETING, HALF_A_PROBE, HeldBodies, UnreadAnswers,
-    bomb, forged_pass, status_of,
+    ANSWER_TIME_MAX, Broken, Crowd, ELSEWHERE, GREETING, HeldBodies, PARTIAL_HTTP_REQUEST,
+    UnreadAnswers, bomb, forged_token, status_of,
 };
 use super::honest::HonestClient;
 use super::results::{Latencies, NodeResult, assert_unharmed, row};
@@ -45,7 +45,7 @@ const FEW: usize = 10;
 const HOLD_TIME: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Timeout for any further attack to complete. Generous, so that slow machines pass.
-const STANDSTILL_MAX: Duration = Duration::from_secs(180);
+const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long the honest client's latency is measured.
 const ROUNDS: Duration = Duration::from_secs(20);
 /// Time allowed for the nodes to recover after the attacks.
@@ -118,7 +118,7 @@ impl Attack {
             Attack::Crowds => {
                 let _crowds = [
                     Crowd::open(on.grpc, ELSEWHERE, CROWD, GREETING).await?,
-                    Crowd::open(on.http, ELSEWHERE, CROWD, HALF_A_PROBE).await?,
+                    Crowd::open(on.http, ELSEWHERE, CROWD, PARTIAL_HTTP_REQUEST).await?,
                     Crowd::open(on.grpc, Ipv4Addr::LOCALHOST, CROWD, b"").await?,
                 ];
                 tokio::time::sleep(HOLD_TIME).await;
@@ -135,8 +135,10 @@ impl Attack {
                 }
             }
             Attack::ForgedForwarding => pose_as_forwarder(on).await?,
-            Attack::Joins => timeout(ANSWER_TIME_MAX, join_uninvited(on)).await??,
-            Attack::VaultsThatDoNotExist => timeout(ANSWER_TIME_MAX, ask_much(on)).await??,
+            Attack::Joins => timeout(ANSWER_TIME_MAX, join_without_credentials(on)).await??,
+            Attack::VaultsThatDoNotExist => {
+                timeout(ANSWER_TIME_MAX, query_missing_vaults(on)).await??
+            }
             Attack::UnknownPeers => timeout(ANSWER_TIME_MAX, name_addresses(on)).await??,
         }
         Ok(())
@@ -145,15 +147,16 @@ impl Attack {
 
 /// Tries to register a new node. Most attempts are rejected: concurrent joins are limited, and only the leader accepts
 /// them.
-async fn join_uninvited(on: &Victim) -> Result<(), Broken> {
-    let _ = join_as_one_more(&on.grpc.to_string()).await?;
+async fn join_without_credentials(on: &Victim) -> Result<(), Broken> {
+    let _ = join_with_random_name(&on.grpc.to_string()).await?;
     Ok(())
 }
 
 /// Queries vaults that do not exist, and waits for all requests to finish.
-async fn ask_much(on: &Victim) -> Result<(), Broken> {
+async fn query_missing_vaults(on: &Victim) -> Result<(), Broken> {
     let node = Node::from(ELSEWHERE, &on.grpc.to_string());
-    let mut asking = ask_about_nothing(&node, &Default::default(), FEW as u64).await?;
+    let mut asking =
+        request_cosignatures_for_missing_vaults(&node, &Default::default(), FEW as u64).await?;
     while asking.join_next().await.is_some() {}
     Ok(())
 }
@@ -178,7 +181,7 @@ async fn name_addresses(on: &Victim) -> Result<(), Broken> {
 
 /// Sends writes that claim to be forwarded by a node, to bypass the per-client limits.
 async fn pose_as_forwarder(on: &Victim) -> Result<(), Broken> {
-    let (attacker, pass) = (Line::open_from(on.grpc, ELSEWHERE).await?, forged_pass());
+    let (attacker, pass) = (Line::open_from(on.grpc, ELSEWHERE).await?, forged_token());
     let headers = [("ledger-forwarded", "1"), ("ledger-forwarded-by", pass.as_str())];
     let mut ended = JoinSet::new();
     for _ in 0..FEW {
@@ -229,7 +232,7 @@ impl Siege {
             if now > counted {
                 (counted, since) = (now, Instant::now());
             }
-            assert!(since.elapsed() < STANDSTILL_MAX, "attacks are making no progress: {counts:?}");
+            assert!(since.elapsed() < STALL_TIMEOUT, "attacks are making no progress: {counts:?}");
         }
     }
 }
@@ -262,7 +265,7 @@ impl Besieged {
         let vault = cluster.vaults("besieged", 1).await[0];
         let keys: Vec<String> = (0..3).map(|number| format!("large/{number}")).collect();
         for key in &keys {
-            cluster.node(0).put_in_time(vault, key, &vec![7; MIB as usize]).await;
+            cluster.node(0).put_with_retry(vault, key, &vec![7; MIB as usize]).await;
         }
         let batch = v1::BatchReadRequest { keys, ..about(vault) };
         let watch =
@@ -327,7 +330,10 @@ impl Besieged {
     async fn results(&self) -> Vec<NodeResult> {
         self.cluster.assert_ready().await;
         let dialled = self.trap.accept().map_err(|error| error.kind());
-        assert!(matches!(dialled, Err(ErrorKind::WouldBlock)), "a node dialed the trap: {dialled:?}");
+        assert!(
+            matches!(dialled, Err(ErrorKind::WouldBlock)),
+            "a node dialed the trap: {dialled:?}"
+        );
         let mut results = Vec::new();
         for (server, &peak_before) in self.cluster.servers.iter().zip(&self.peaks) {
             let run_time_min = self.begun.elapsed();

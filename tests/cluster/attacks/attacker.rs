@@ -20,7 +20,7 @@ use super::super::raw_call::{Line, connect, frame, rest_of};
 
 /// Starts HTTP/2 without sending a request.
 pub(crate) const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-pub(crate) const HALF_A_PROBE: &[u8] = b"GET /metrics HTTP/1.1\r\nx:";
+pub(crate) const PARTIAL_HTTP_REQUEST: &[u8] = b"GET /metrics HTTP/1.1\r\nx:";
 /// Source address of attacks. All of 127.0.0.0/8 is this machine.
 pub(crate) const ELSEWHERE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 66);
 /// Timeout for an expected response.
@@ -69,7 +69,7 @@ pub(crate) fn bomb(field: u8) -> Bytes {
 }
 
 /// A forged forwarding token that never expires and has an invalid signature.
-pub(crate) fn forged_pass() -> String {
+pub(crate) fn forged_token() -> String {
     format!("1.1.{}.{}", u64::MAX, "A".repeat(86))
 }
 

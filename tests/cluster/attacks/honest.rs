@@ -26,7 +26,7 @@ impl HonestClient {
                 let (node, key) = (Node::at(&address), format!("honest/{}", times.len()));
                 let begun = Instant::now();
                 // Retries if the connection was closed before its first request, as any client does.
-                node.put_in_time(vault, &key, b"1").await;
+                node.put_with_retry(vault, &key, b"1").await;
                 let read = eventually("a read", || node.read(vault, &key)).await;
                 assert_eq!(read.as_deref(), Some(&b"1"[..]));
                 times.push(begun.elapsed());

@@ -61,11 +61,11 @@ async fn page(node: &Node, vault: VaultRef, of: &str, token: &[u8]) -> Result<Ve
             let mut chunks = node.ledger().export_bulk(request).await?.into_inner();
             Ok(chunks.message().await?.unwrap().cursor.into())
         }
-        _ => of_the_directory(node, of, token).await,
+        _ => metadata_list_page(node, of, token).await,
     }
 }
 
-async fn of_the_directory(node: &Node, of: &str, token: &[u8]) -> Result<Vec<u8>, Status> {
+async fn metadata_list_page(node: &Node, of: &str, token: &[u8]) -> Result<Vec<u8>, Status> {
     let page_token = (!token.is_empty()).then(|| token.to_vec());
     match of {
         "ListNamespaces" => {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-use ledger_cli::process::{READY_TIME_MAX, Server, ServerSpec};
+use ledger_cli::process::{READY_TIMEOUT, Server, ServerSpec};
 use ledger_tests::{server_program, tool_program};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -196,7 +196,7 @@ impl Pod {
 
     /// Waits until all probes of the manifest succeed, as the kubelet does.
     pub(super) async fn wait_ready(&mut self, manifest: &Manifest) {
-        self.server.wait_ready(READY_TIME_MAX).await.unwrap();
+        self.server.wait_ready(READY_TIMEOUT).await.unwrap();
         let host = self.server.spec().http_addr.ip();
         for (path, port) in &manifest.probes {
             eventually(path, || probe(SocketAddr::new(host, *port), path)).await;

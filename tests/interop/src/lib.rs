@@ -7,7 +7,7 @@ pub mod process;
 
 use std::path::Path;
 
-use process::{READY_TIME_MAX, Server};
+use process::{READY_TIMEOUT, Server};
 use tempfile::TempDir;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -64,7 +64,7 @@ impl Cluster {
     /// Restarts a killed or stopped node and waits until it is ready.
     pub async fn resume(&mut self, node: usize) {
         self.servers[node].resume().expect("the program starts again");
-        self.servers[node].wait_ready(READY_TIME_MAX).await.expect("the node comes back");
+        self.servers[node].wait_ready(READY_TIMEOUT).await.expect("the node comes back");
     }
 
     /// Asserts that every node is ready.

@@ -16,7 +16,7 @@ pub(super) const PULSE_PREFIX: &str = "pulse/";
 /// Interval between two writes of a writer.
 const PULSE_PAUSE: Duration = Duration::from_millis(5);
 /// Timeout for every vault to acknowledge the expected writes.
-const PROGRESS_TIME_MAX: Duration = Duration::from_secs(30);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Results of one vault's writer.
@@ -70,9 +70,9 @@ impl Pulse {
                 if let Some(Ok(Err(error))) = self.writers.try_join_next() {
                     return Err(error);
                 }
-                if begun.elapsed() >= PROGRESS_TIME_MAX {
+                if begun.elapsed() >= PROGRESS_TIMEOUT {
                     return Err(Failure::failed(format!(
-                        "vault {vault} acknowledged {count} of {awaited} writes within {PROGRESS_TIME_MAX:?}"
+                        "vault {vault} acknowledged {count} of {awaited} writes within {PROGRESS_TIMEOUT:?}"
                     )));
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -109,7 +109,9 @@ async fn write_pulses(
             condition: None,
         };
         let written = client.write(vault, vec![operation]).await;
-        written.map_err(|error| Failure::failed(format!("failed to write to vault {vault}: {error}")))?;
+        written.map_err(|error| {
+            Failure::failed(format!("failed to write to vault {vault}: {error}"))
+        })?;
         pulse.longest_gap = pulse.longest_gap.max(last.elapsed());
         last = Instant::now();
         pulse.acknowledged += 1;

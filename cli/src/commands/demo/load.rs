@@ -113,8 +113,8 @@ async fn write(
     let sent = operations.len();
     let begun = Instant::now();
     let receipt = client.write(vault, operations).await;
-    let receipt =
-        receipt.map_err(|error| Failure::failed(format!("failed to write to vault {vault}: {error}")))?;
+    let receipt = receipt
+        .map_err(|error| Failure::failed(format!("failed to write to vault {vault}: {error}")))?;
     let latency = begun.elapsed();
     let created = receipt.outcomes.iter().filter(|outcome| **outcome == Outcome::Created).count();
     if created != sent {

@@ -60,7 +60,7 @@ pub(super) async fn run(
         absent.proof_bytes
     ));
 
-    refuse_wrong_byte(&present.saved_proof(), &bundle, narrator)?;
+    reject_corrupt_proof(&present.saved_proof(), &bundle, narrator)?;
 
     let mut times = Vec::with_capacity(CHECKS);
     for _ in 0..CHECKS {
@@ -125,7 +125,7 @@ fn print_checks(answer: &VerifiedGet, bundle: &TrustBundle, narrator: &mut Narra
 }
 
 /// Saves the proof and verifies it offline, then again with one byte changed.
-fn refuse_wrong_byte(
+fn reject_corrupt_proof(
     proof: &SavedProof,
     bundle: &TrustBundle,
     narrator: &mut Narrator,

@@ -18,8 +18,8 @@ use serde_json::json;
 use super::inventory::{self, Listed};
 use super::{connect, data_vaults, namespaces};
 use crate::archive::{
-    Chain, FORMAT, Head, Manifest, SnapshotWriter, VaultPlace, VaultSummary, cluster_keys,
-    place_keys, place_of,
+    Chain, FORMAT, Head, Manifest, SnapshotWriter, VaultMetadata, VaultSummary, cluster_keys,
+    place_of, vault_metadata_keys,
 };
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
@@ -64,7 +64,7 @@ pub(crate) async fn run(options: &CreateOptions, global: &GlobalOptions) -> Resu
         }
     };
     show(global, file, &manifest, (measure, began.elapsed()));
-    warn_about_place(file);
+    warn_if_on_data_volume(file);
     Ok(())
 }
 
@@ -111,7 +111,9 @@ async fn write<W: Write>(
         };
         match add_vault(client, &mut writer, (listed, &options.file), reached).await? {
             Some(summary) => vaults.push(summary),
-            None => display.complain(&format!("vault {} was deleted during the backup", listed.vault)),
+            None => {
+                display.complain(&format!("vault {} was deleted during the backup", listed.vault))
+            }
         }
     }
     drop(display);
@@ -158,7 +160,7 @@ async fn add_vault<W: Write>(
 async fn proofs(
     client: &Client,
     listed: Listed,
-) -> Result<Option<(VaultPlace, Option<SavedProof>, VerifiedGet)>, Failure> {
+) -> Result<Option<(VaultMetadata, Option<SavedProof>, VerifiedGet)>, Failure> {
     let (vault, newest) = (listed.vault, VerifiedOptions::linearizable());
     // Any key works, because only the signed checkpoint in the response is needed.
     let tip = client.verified_get(vault, &[StateKey::entity("snapshot")], newest).await;
@@ -168,9 +170,9 @@ async fn proofs(
     };
     if vault == VaultRef::SYSTEM {
         let log_epoch = tip.proved.block.checkpoint.origin.log_epoch;
-        return Ok(Some((VaultPlace { log_epoch, ..VaultPlace::default() }, None, tip)));
+        return Ok(Some((VaultMetadata { log_epoch, ..VaultMetadata::default() }, None, tip)));
     }
-    let keys = place_keys(vault).map(|key| StateKey::entity(&key));
+    let keys = vault_metadata_keys(vault).map(|key| StateKey::entity(&key));
     let proof = client.verified_get(VaultRef::SYSTEM, &keys, newest).await?;
     let place = place_of(&entity(&proof, 0)?, &entity(&proof, 1)?, entity(&proof, 2)?);
     Ok(Some((place, Some(proof.saved_proof()), tip)))
@@ -213,7 +215,7 @@ fn show(
 }
 
 /// Warns about a backup on a node's data volume, which would be lost together with the node.
-fn warn_about_place(file: &Path) {
+fn warn_if_on_data_volume(file: &Path) {
     let data = std::env::var_os(DATA_DIRECTORY).unwrap_or_else(|| DATA_DIRECTORY_DEFAULT.into());
     let data = std::fs::canonicalize(data).ok();
     let place = std::fs::canonicalize(file).ok();

@@ -46,7 +46,7 @@ pub(super) async fn run(
         }
     }
     if options.namespace.is_none() {
-        name_new_vaults(client, manifest, &display).await?;
+        report_new_vaults(client, manifest, &display).await?;
     }
     let now_s = names::unix_time()?.as_secs();
     let (mut rows, mut all) = (Vec::new(), Vec::new());
@@ -90,9 +90,9 @@ async fn confirm(client: &Client, given: Option<&str>) -> Result<(), Failure> {
     let id = cluster.id.to_string();
     match given == Some(id.as_str()) {
         true => Ok(()),
-        false => {
-            Err(Failure::usage(format!("connected to cluster {id}: specify --confirm {id} if this is the intended cluster")))
-        }
+        false => Err(Failure::usage(format!(
+            "connected to cluster {id}: specify --confirm {id} if this is the intended cluster"
+        ))),
     }
 }
 
@@ -148,14 +148,17 @@ fn decoded(block: &BlockBytes) -> Result<SavedBlock, Failure> {
 }
 
 /// Reports the vaults that are not in the snapshot.
-async fn name_new_vaults(
+async fn report_new_vaults(
     client: &Client,
     manifest: &Manifest,
     display: &ProgressDisplay,
 ) -> Result<(), Failure> {
     let is_known = |vault| data_vaults(manifest).any(|one| one.place.vault_ref() == vault);
     for vault in client.vaults(None).await?.iter().filter(|one| !is_known(one.vault)) {
-        display.complain(&format!("vault {} is not in the snapshot and is left unchanged", vault.vault));
+        display.complain(&format!(
+            "vault {} is not in the snapshot and is left unchanged",
+            vault.vault
+        ));
     }
     Ok(())
 }

@@ -39,7 +39,9 @@ pub(crate) struct RestoreOptions {
 pub(crate) async fn run(options: &RestoreOptions, global: &GlobalOptions) -> Result<(), Failure> {
     // Checked before the file is read, which may take minutes.
     if let Some(NamespaceChoice::Either(_)) = options.new_name.as_deref().map(names::namespace) {
-        return Err(Failure::usage("a namespace name must not be a number: it would be mistaken for an ID"));
+        return Err(Failure::usage(
+            "a namespace name must not be a number: it would be mistaken for an ID",
+        ));
     }
     let input = Input::open(&options.file).and_then(Input::record);
     let input = input.map_err(|error| Failure::file(&options.file, &error))?;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::{data_vaults, namespaces};
-use crate::archive::{Manifest, VaultPlace, VaultSummary};
+use crate::archive::{Manifest, VaultMetadata, VaultSummary};
 use crate::failure::Failure;
 use crate::names::{self, NamespaceChoice};
 
@@ -36,7 +36,7 @@ pub(super) fn selected<'a>(
 /// Resolves a namespace argument against the snapshot.
 fn namespace_id(manifest: &Manifest, asked: &str) -> Result<u64, Failure> {
     let choice = names::namespace(asked);
-    let is_meant = |place: &VaultPlace| match choice {
+    let is_meant = |place: &VaultMetadata| match choice {
         NamespaceChoice::Id(id) => place.namespace == id.0,
         NamespaceChoice::Name(name) => place.name == name,
         NamespaceChoice::Either(id) => place.namespace == id.0 || place.name == asked,
@@ -70,11 +70,11 @@ mod tests {
     /// Builds a manifest from (namespace ID, namespace name, vault ID) triples.
     fn manifest(places: &[(u64, &str, u64)]) -> Manifest {
         let vault = |(namespace, name, vault): &(u64, &str, u64)| VaultSummary {
-            place: VaultPlace {
+            place: VaultMetadata {
                 namespace: *namespace,
                 name: (*name).to_owned(),
                 vault: *vault,
-                ..VaultPlace::default()
+                ..VaultMetadata::default()
             },
             blocks: 1,
             block_hash: String::new(),

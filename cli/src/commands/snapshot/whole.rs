@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::restore::RestoreOptions;
 use super::{data_vaults, namespaces, parts};
-use crate::archive::{Manifest, Part, Snapshot, VaultPlace, VaultSummary};
+use crate::archive::{Manifest, Part, Snapshot, VaultMetadata, VaultSummary};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::files::Replay;
@@ -135,7 +135,7 @@ async fn check_target(client: &Client, manifest: &Manifest) -> Result<(), Failur
     Ok(())
 }
 
-fn to_restore(place: &VaultPlace, manifest: &Manifest) -> RestoreVaultRequest {
+fn to_restore(place: &VaultMetadata, manifest: &Manifest) -> RestoreVaultRequest {
     RestoreVaultRequest {
         name: place.name.clone(),
         retention_blocks: place.retention_blocks,
@@ -236,7 +236,7 @@ impl Restore<'_> {
         self.vaults.binary_search_by_key(&vault, |one| one.place.vault_ref()).is_ok()
     }
 
-    async fn begin(&mut self, place: &VaultPlace) -> Result<(), Failure> {
+    async fn begin(&mut self, place: &VaultMetadata) -> Result<(), Failure> {
         let vault = place.vault_ref();
         let is_new = self.client.restore_vault(vault, to_restore(place, self.manifest)).await?;
         let known = match is_new {

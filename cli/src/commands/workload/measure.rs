@@ -92,7 +92,7 @@ impl Measurement {
                 counts.last_success[vault] = now;
             }
             Err(error) => {
-                counts.refused += u64::from(error.is_verification_refusal());
+                counts.refused += u64::from(error.is_verification_failure());
                 *counts.errors.entry(kind(&error)).or_default() += 1;
             }
         }
@@ -169,7 +169,10 @@ impl Report {
     /// Fails if no request succeeded, or if a response failed verification.
     pub(crate) fn outcome(&self) -> Result<(), Failure> {
         if self.refused > 0 {
-            return Err(Failure::refused(format!("{} workload responses failed verification", self.refused)));
+            return Err(Failure::refused(format!(
+                "{} workload responses failed verification",
+                self.refused
+            )));
         }
         if self.requests == 0 {
             return Err(Failure::failed("no workload request succeeded"));

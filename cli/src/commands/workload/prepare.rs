@@ -18,7 +18,7 @@ const FILL_BATCH: u64 = 500;
 /// Maximum total size of the values in such a transaction, in bytes.
 const FILL_BATCH_BYTES: u64 = 4 * 1024 * 1024;
 /// Number of vaults created concurrently. Each creation waits for several nodes.
-const CREATED_AT_ONCE: usize = 32;
+const CREATE_CONCURRENCY: usize = 32;
 
 /// The vaults to use; missing ones are created.
 pub(crate) async fn vaults(
@@ -34,7 +34,7 @@ pub(crate) async fn vaults(
     vaults.retain(|vault| vault.vault.0 != 0);
     let mut tasks = tokio::task::JoinSet::new();
     for _ in vaults.len()..options.vault_count {
-        if tasks.len() >= CREATED_AT_ONCE {
+        if tasks.len() >= CREATE_CONCURRENCY {
             vaults.push(created(tasks.join_next().await)?);
         }
         let client = client.clone();
@@ -83,7 +83,8 @@ pub(crate) async fn fill(
         tasks.spawn(fill_vault(client.clone(), vault, options.clone(), bar.clone()));
     }
     while let Some(ended) = tasks.join_next().await {
-        let ended = ended.map_err(|error| Failure::failed(format!("failed to populate a vault: {error}")))?;
+        let ended = ended
+            .map_err(|error| Failure::failed(format!("failed to populate a vault: {error}")))?;
         ended?;
     }
     bar.finish_and_clear();

@@ -60,7 +60,10 @@ fn budget_is_shared_and_every_bad_key_is_reported() {
     for finding in &findings {
         match finding {
             KeyFinding::NotLinearizable(window) => {
-                assert_eq!((window.operations.len(), window.is_cut_short), (3, false));
+                assert_eq!(
+                    (window.operations.len(), window.is_minimization_incomplete),
+                    (3, false)
+                );
                 kinds[0] += 1;
             }
             KeyFinding::NotShrunk { key, .. } => {
@@ -106,14 +109,11 @@ fn window_reports_incomplete_minimization() {
     // Enough for the result, but each search for a window may have an eighth of that.
     let findings = linearizable(&operations, 4 * cost(&operations));
     let [KeyFinding::NotLinearizable(window)] = &findings[..] else { panic!("{findings:?}") };
-    assert!(window.is_cut_short, "{window}");
-    assert!(
-        window.to_string().contains("17 of 17 operations (may not be minimal):"),
-        "{window}"
-    );
+    assert!(window.is_minimization_incomplete, "{window}");
+    assert!(window.to_string().contains("17 of 17 operations (may not be minimal):"), "{window}");
     let findings = linearizable(&operations, 1000 * cost(&operations));
     let [KeyFinding::NotLinearizable(window)] = &findings[..] else { panic!("{findings:?}") };
-    assert!(!window.is_cut_short && window.operations.len() < 5, "{window}");
+    assert!(!window.is_minimization_incomplete && window.operations.len() < 5, "{window}");
 }
 
 #[test]

@@ -169,7 +169,10 @@ impl Model {
         view.learners.retain(|one| !promote.contains(one));
         view.voters.retain(|one| !remove.contains(one));
         let has_handed_over = view.voters.contains(&view.leader) || view.voters.is_empty();
-        assert!(has_handed_over, "a removed leader transfers leadership first, unless no voter stays");
+        assert!(
+            has_handed_over,
+            "a removed leader transfers leadership first, unless no voter stays"
+        );
         view.voters.extend(promote);
         view.voters.sort_unstable();
         assert!(!view.voters.is_empty());

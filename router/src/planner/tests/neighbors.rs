@@ -50,7 +50,7 @@ fn transit_shard_stays_on_draining_node_while_held() {
 }
 
 /// What blocks the move of shard 3.
-fn waits(cluster: &Cluster) -> Vec<PlanRefusal> {
+fn waits(cluster: &Cluster) -> Vec<PlanBlocker> {
     let Plan { changes, obstacles, .. } = cluster.plan();
     assert!(changes.iter().all(|change| change.shard != ShardId(3)), "{:?}", written(&changes));
     obstacles
@@ -63,14 +63,14 @@ fn transit_shard_blocker_names_the_node() {
     assert_eq!(check(&cluster), Ok(()));
     cluster.down.insert(NodeId(6));
     cluster.wait(30);
-    let away = PlanRefusal::NodeUnavailable { shard: ShardId(2), node: NodeId(6) };
+    let away = PlanBlocker::NodeUnavailable { shard: ShardId(2), node: NodeId(6) };
     assert_eq!(waits(&cluster), std::slice::from_ref(&away));
     assert_eq!(check(&cluster), Err(away));
     cluster.down.clear();
     // Enough for a shard without data.
     cluster.disk_bytes = 1 << 29;
     cluster.wait(700);
-    let full = PlanRefusal::NodeFull { shard: ShardId(2), node: NodeId(4) };
+    let full = PlanBlocker::NodeFull { shard: ShardId(2), node: NodeId(4) };
     assert_eq!(waits(&cluster), std::slice::from_ref(&full));
     assert_eq!(check(&cluster), Err(full));
 }

@@ -35,7 +35,10 @@ impl Cluster {
             };
             assert!(is_allowed, "learners are replaced or dispensable: {change:?}");
         }
-        assert!(shard.id != ShardId::SYSTEM || !staying.is_empty(), "no previous voter stays: {change:?}");
+        assert!(
+            shard.id != ShardId::SYSTEM || !staying.is_empty(),
+            "no previous voter stays: {change:?}"
+        );
         let old = shard.replicas.iter().filter(|one| match shard.is_changing() {
             true => one.in_old_set,
             false => one.in_new_set,

@@ -97,7 +97,10 @@ fn lost_replica_stays_without_spare_node() {
     cluster.wait(2000);
     let plan = cluster.plan();
     assert_eq!(plan.changes, []);
-    assert_eq!(plan.obstacles[1], PlanRefusal::NoPlace { shard: ShardId(1), nodes: 2, full: 0 });
+    assert_eq!(
+        plan.obstacles[1],
+        PlanBlocker::NoEligibleNode { shard: ShardId(1), nodes: 2, full: 0 }
+    );
 }
 
 #[test]
@@ -110,14 +113,14 @@ fn lost_zone_or_many_lost_nodes_need_operator_confirmation() {
     cluster.run();
     cluster.down.extend([NodeId(1), NodeId(2)]);
     cluster.wait(1000);
-    let silent = PlanRefusal::SilentZone { zone: "a".to_owned() };
+    let silent = PlanBlocker::UnresponsiveZone { zone: "a".to_owned() };
     assert_eq!((cluster.plan().changes, cluster.plan().obstacles), (vec![], vec![silent]));
     cluster.settings.confirmed_lost.extend([NodeId(1), NodeId(2)]);
     assert!(!cluster.plan().changes.is_empty());
     cluster.settings.confirmed_lost.clear();
     cluster.down.insert(NodeId(5));
     cluster.wait(1000);
-    let many = PlanRefusal::ManySilentNodes { silent: 3, max: 2 };
+    let many = PlanBlocker::ManyUnresponsiveNodes { silent: 3, max: 2 };
     assert_eq!((cluster.plan().changes, cluster.plan().obstacles), (vec![], vec![many]));
 }
 
@@ -131,7 +134,7 @@ fn lost_nodes_of_one_failure_are_counted_together() {
     cluster.wait(5);
     cluster.down.insert(NodeId(4));
     cluster.wait(895);
-    let many = PlanRefusal::ManySilentNodes { silent: 2, max: 1 };
+    let many = PlanBlocker::ManyUnresponsiveNodes { silent: 2, max: 1 };
     assert_eq!((cluster.plan().changes, cluster.plan().obstacles), (vec![], vec![many]));
 }
 
@@ -182,7 +185,7 @@ fn lost_nodes_with_only_learners_can_be_decommissioned() {
     cluster.wait(1000);
     let lost = BTreeSet::from([NodeId(4), NodeId(5)]);
     let refused = dry_run(&cluster.view(), &PlanRequest::Drain(lost.clone())).unwrap_err();
-    assert_eq!(refused, PlanRefusal::ShardChanging { shard: ShardId(0) }, "they may be cut off");
+    assert_eq!(refused, PlanBlocker::ShardChanging { shard: ShardId(0) }, "they may be cut off");
     let granted =
         dry_run(&cluster.view(), &PlanRequest::Decommission(lost)).expect("loss is confirmed");
     assert_eq!(written(&granted.changes), ["0: 4 5 -> , LostIncoming"]);
@@ -284,7 +287,7 @@ fn system_keeps_voters_while_too_few_can_sign() {
     cluster.wait(1000);
     let plan = cluster.plan();
     assert_eq!(written(&plan.changes), ["1: 2 -> 4, LostReplica"]);
-    assert_eq!(plan.obstacles, [PlanRefusal::TooFewSigners { alive: 2, required: 3 }]);
+    assert_eq!(plan.obstacles, [PlanBlocker::TooFewSigners { alive: 2, required: 3 }]);
 }
 
 #[test]

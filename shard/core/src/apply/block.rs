@@ -112,7 +112,10 @@ impl BlockBuilder {
 
     /// Adds an executed transaction; returns its index and its outcomes.
     pub(crate) fn push(&mut self, transaction: &Transaction) -> (u32, Vec<Outcome>) {
-        assert!(!transaction.operations.is_empty(), "a transaction must have at least one operation");
+        assert!(
+            !transaction.operations.is_empty(),
+            "a transaction must have at least one operation"
+        );
         let tx_index = self.next_index();
         let expiries = transaction.operations.iter().filter_map(expiry_of);
         self.soonest_expiry = self.soonest_expiry.into_iter().chain(expiries).min();
@@ -167,7 +170,10 @@ impl BlockBuilder {
             term: self.position.term,
             index: self.position.index,
         };
-        assert!(header.follows_in_time(state.row.block_time_ns), "block timestamp would be rejected by verifiers");
+        assert!(
+            header.follows_in_time(state.row.block_time_ns),
+            "block timestamp would be rejected by verifiers"
+        );
         let header_bytes = header.encode();
         let block_hash = hash::leaf(&header_bytes);
         state.append_to_log(vault, block_hash, &mut output.rows);
@@ -268,7 +274,7 @@ fn evict_keys(
     view: &dyn StateView,
 ) -> Result<(), ReadFault> {
     if let SessionTime::Passed(passed_ns) = time {
-        grow_older(batch, limits, passed_ns, view)?;
+        advance_session_age(batch, limits, passed_ns, view)?;
     }
     let mut aged_blocks = 0..AGED_BLOCKS_PER_BLOCK;
     loop {
@@ -298,16 +304,15 @@ fn evict_keys(
         }
         let forgotten = forget_block(batch, floor, view)?;
         let row = &mut batch.state_mut().row;
-        row.session_rows = row
-            .session_rows
-            .checked_sub(forgotten)
-            .ok_or(ReadFault::Corrupt { what: "vault counts fewer session rows than its blocks contain" })?;
+        row.session_rows = row.session_rows.checked_sub(forgotten).ok_or(ReadFault::Corrupt {
+            what: "vault counts fewer session rows than its blocks contain",
+        })?;
         raise_session_floor(batch, limits, view)?;
     }
 }
 
 /// Adds the capped time since the last block to the age of the block at the floor.
-fn grow_older(
+fn advance_session_age(
     batch: &mut VaultBatch,
     limits: SessionLimits,
     passed_ns: u64,

@@ -41,7 +41,10 @@ impl LoadedVault {
         };
         let anchor = self.tree.flush(self.row.height, |page| match page {
             PageWrite::Put { id, height, bytes } => {
-                debug_assert!(id != 0 && id != u64::MAX, "these page IDs are reserved as key prefixes of other rows");
+                debug_assert!(
+                    id != 0 && id != u64::MAX,
+                    "these page IDs are reserved as key prefixes of other rows"
+                );
                 put(tree_page_key(vault, id, height), bytes);
             }
             PageWrite::Retire { id, height } => {

@@ -381,7 +381,11 @@ impl Slots {
     }
 
     /// Inserts a key that a new vault starts with.
-    pub(crate) fn insert_born(&mut self, key: StateKey, row: Vec<u8>) -> Result<(), ReadFault> {
+    pub(crate) fn insert_genesis_key(
+        &mut self,
+        key: StateKey,
+        row: Vec<u8>,
+    ) -> Result<(), ReadFault> {
         let number = self.register(key);
         let slot = &mut self.slots[number as usize];
         slot.live = Some(LiveRow::from_row(row)?);

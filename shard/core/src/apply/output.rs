@@ -27,7 +27,9 @@ pub enum ApplyFault {
     FeatureLevel { shard: ShardId, index: u64, level: u16 },
     #[error("shard {shard}, entry {index}: unknown command kind {kind}")]
     UnknownCommand { shard: ShardId, index: u64, kind: u8 },
-    #[error("shard {shard}, entry {index}: configuration change is missing its resulting membership")]
+    #[error(
+        "shard {shard}, entry {index}: configuration change is missing its resulting membership"
+    )]
     Members { shard: ShardId, index: u64 },
     /// A `_system` command cannot be planned.
     #[error(transparent)]

@@ -47,7 +47,8 @@ impl Sessions {
     fn register(&mut self, key: Vec<u8>) -> u32 {
         let slots = &mut self.slots;
         *self.index.entry(key).or_insert_with(|| {
-            let number = u32::try_from(slots.len()).expect("a batch touches fewer than 2^32 sessions");
+            let number =
+                u32::try_from(slots.len()).expect("a batch touches fewer than 2^32 sessions");
             slots.push(SessionSlot::default());
             number
         })

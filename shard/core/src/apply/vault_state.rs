@@ -120,7 +120,11 @@ impl LoadedVault {
         block: Digest,
         rows: &mut Vec<RowWrite>,
     ) {
-        assert_eq!(self.frontier.size(), self.row.log_size, "block log frontier must match the vault row");
+        assert_eq!(
+            self.frontier.size(),
+            self.row.log_size,
+            "block log frontier must match the vault row"
+        );
         self.frontier.append(block, |level, index, node| {
             if level > 0 {
                 let key = block_log_node_key(vault, LogNodeRow { level, index });
@@ -136,7 +140,11 @@ impl LoadedVault {
 /// Returns the write for a vault's row.
 pub(crate) fn vault_row(vault: VaultRef, state: &LoadedVault) -> RowWrite {
     if state.row.status != VaultStatus::Purged {
-        assert_eq!(state.row.contradiction(), None, "an inconsistent vault row could not be loaded again");
+        assert_eq!(
+            state.row.contradiction(),
+            None,
+            "an inconsistent vault row could not be loaded again"
+        );
     }
     let value = Some(state.row.encode());
     RowWrite { family: Family::Vaults, key: vault_row_key(vault), value }
@@ -290,7 +298,7 @@ impl VaultBatch {
         if let Some(line) = self.lines.get(&shard) {
             return Ok(Some(*line));
         }
-        let line = self.stored_line(shard, view)?;
+        let line = self.stored_owned_row(shard, view)?;
         if let (Some(state), Some(line)) = (self.state(), line)
             && line.is_after(&state.row)
         {
@@ -301,7 +309,7 @@ impl VaultBatch {
     }
 
     /// Returns the vault's row in a shard's ownership table as stored before the batch.
-    pub(super) fn stored_line(
+    pub(super) fn stored_owned_row(
         &self,
         shard: ShardId,
         view: &dyn StateView,
@@ -374,7 +382,8 @@ impl VaultBatch {
         view: &dyn StateView,
     ) -> Result<Transaction, ReadFault> {
         let body = self.body(height, view)?;
-        let corrupt = || ReadFault::Corrupt { what: "block body is missing a recorded transaction" };
+        let corrupt =
+            || ReadFault::Corrupt { what: "block body is missing a recorded transaction" };
         let transactions = decode_body(&body).map_err(|_| corrupt())?;
         let bytes = transactions.get(tx_index as usize).ok_or_else(corrupt)?;
         Transaction::decode(bytes).map_err(|_| corrupt())
@@ -391,7 +400,10 @@ impl VaultBatch {
     pub(crate) fn finish(self, rows: &mut Vec<RowWrite>) -> Option<Box<LoadedVault>> {
         let vault = self.vault;
         assert_eq!(self.new_session_rows, 0, "the last block is sealed");
-        assert!(self.state.is_some() || self.blocks.is_empty(), "only an existing vault has blocks");
+        assert!(
+            self.state.is_some() || self.blocks.is_empty(),
+            "only an existing vault has blocks"
+        );
         self.slots.into_rows(vault, rows);
         self.sessions.into_rows(rows);
         for (height, block) in self.blocks {
@@ -464,7 +476,7 @@ impl VaultCache {
 
     /// If over budget, flushes the least recently used vaults, so that [`VaultCache::trim`] can evict them once these
     /// rows are written.
-    pub(crate) fn flush_for_room(
+    pub(crate) fn flush_for_eviction(
         &mut self,
         history_blocks: Option<u64>,
         view: &dyn StateView,

@@ -121,7 +121,7 @@ impl ReplicatedCommand for AdoptVault {
         AdoptVault::decode(body)
     }
 
-    fn answer_by_line(
+    fn result_from_ownership(
         command: &AdoptVault,
         line: OwnedRow,
         owner_epoch: OwnerEpoch,
@@ -142,7 +142,7 @@ impl ReplicatedCommand for AdoptVault {
         let (shard, owner_epoch) = (ShardId(entry.shard), *owner_epoch);
         let before = batch.owned_row(shard, *view)?;
         let answer = match before {
-            Some(line) => AdoptVault::answer_by_line(&command, line, owner_epoch),
+            Some(line) => AdoptVault::result_from_ownership(&command, line, owner_epoch),
             None if command.may_follow(None, owner_epoch) => None,
             None => Some(CommandResult::WrongShard { owner_epoch: None }),
         };

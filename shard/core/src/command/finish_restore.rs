@@ -11,7 +11,7 @@ use ledger_proof::{Recovery, Transaction};
 use ledger_types::{Dedup, Digest};
 
 use super::restore_blocks::{progress, record_recovery};
-use super::result::{CommandResult, RestoreRefusal};
+use super::result::{CommandResult, RestoreRejection};
 use super::system::{SYSTEM_CLIENT, own_tx_id};
 use super::{CommandContext, ReplicatedCommand, Scope};
 use crate::apply::block::BlockBuilder;
@@ -95,12 +95,12 @@ impl ReplicatedCommand for FinishRestore {
             let is_done = has_block && batch.header(height.saturating_add(1), *view)?.is_recovery();
             return match is_done {
                 true => Ok(CommandResult::Restored(Ok(progress(batch)))),
-                false => refused(RestoreRefusal::NotRestoring),
+                false => refused(RestoreRejection::NotRestoring),
             };
         }
         // Writes may precede the command that closed the vault in this entry. Their block is the real tip.
         if !is_tip || pending.as_ref().is_some_and(|block| !block.is_empty()) {
-            return refused(RestoreRefusal::OtherChain { height });
+            return refused(RestoreRejection::OtherChain { height });
         }
         // A rejected write leaves an empty block at the height that the recovery takes.
         **pending = None;

@@ -116,7 +116,7 @@ pub(super) fn add(born: NewVault, context: &mut CommandContext<'_>) -> Result<()
         timestamp_ns: header.timestamp_ns,
         soonest_expiry: None,
     });
-    batch.slots.insert_born(key, row)?;
+    batch.slots.insert_genesis_key(key, row)?;
     batch.add_block(0, header_bytes, None);
     batch.return_state(state);
     Ok(())

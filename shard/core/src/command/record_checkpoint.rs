@@ -18,7 +18,7 @@ use crate::apply::vault_state::VaultBatch;
 use crate::rows::{VaultRow, checkpoint_key, encode_checkpoint};
 use crate::view::{Family, RowWrite};
 
-pub use super::result::CheckpointRefusal;
+pub use super::result::CheckpointRejection;
 
 const VERSION: u8 = 1;
 
@@ -64,7 +64,7 @@ impl ReplicatedCommand for RecordCheckpoint {
         let vault = context.batch.vault();
         let Checkpoint { size, root, .. } = match read(&command.note, context.batch.row()) {
             Ok(checkpoint) if checkpoint.origin.vault == vault => checkpoint,
-            Ok(_) => return Ok(CommandResult::CheckpointRefused(CheckpointRefusal::OtherLog)),
+            Ok(_) => return Ok(CommandResult::CheckpointRefused(CheckpointRejection::OtherLog)),
             Err(refusal) => return Ok(CommandResult::CheckpointRefused(refusal)),
         };
         context.output.rows.push(RowWrite {
@@ -77,14 +77,14 @@ impl ReplicatedCommand for RecordCheckpoint {
     }
 }
 
-fn read(note: &[u8], row: &VaultRow) -> Result<Checkpoint, CheckpointRefusal> {
-    let note = SignedNote::parse(note).map_err(|_| CheckpointRefusal::Malformed)?;
-    let checkpoint = note.checkpoint().map_err(|_| CheckpointRefusal::Malformed)?;
+fn read(note: &[u8], row: &VaultRow) -> Result<Checkpoint, CheckpointRejection> {
+    let note = SignedNote::parse(note).map_err(|_| CheckpointRejection::Malformed)?;
+    let checkpoint = note.checkpoint().map_err(|_| CheckpointRejection::Malformed)?;
     if checkpoint.origin.log_epoch != row.log_epoch {
-        return Err(CheckpointRefusal::OtherLog);
+        return Err(CheckpointRejection::OtherLog);
     }
     if checkpoint.size == 0 || checkpoint.size > row.log_size {
-        return Err(CheckpointRefusal::BeyondTip);
+        return Err(CheckpointRejection::BeyondTip);
     }
     Ok(checkpoint)
 }
@@ -154,11 +154,11 @@ mod tests {
         let other = VaultRef::new(1, 2);
         let root = Digest([7; 32]);
         let cases = [
-            (b"no note".to_vec(), CheckpointRefusal::Malformed),
-            (note(other, 0, 1, root), CheckpointRefusal::OtherLog),
-            (note(vault(), 1, 1, root), CheckpointRefusal::OtherLog),
-            (note(vault(), 0, 0, root), CheckpointRefusal::BeyondTip),
-            (note(vault(), 0, 3, root), CheckpointRefusal::BeyondTip),
+            (b"no note".to_vec(), CheckpointRejection::Malformed),
+            (note(other, 0, 1, root), CheckpointRejection::OtherLog),
+            (note(vault(), 1, 1, root), CheckpointRejection::OtherLog),
+            (note(vault(), 0, 0, root), CheckpointRejection::BeyondTip),
+            (note(vault(), 0, 3, root), CheckpointRejection::BeyondTip),
         ];
         for (note, refusal) in cases {
             let (result, noted) = record(&mut machine, &note);

@@ -36,7 +36,7 @@ impl ReplicatedCommand for ReleaseVault {
         ReleaseVault::decode(body)
     }
 
-    fn answer_by_line(
+    fn result_from_ownership(
         _: &ReleaseVault,
         line: OwnedRow,
         owner_epoch: OwnerEpoch,
@@ -59,7 +59,7 @@ impl ReplicatedCommand for ReleaseVault {
         let Some(line) = batch.owned_row(shard, *view)? else {
             return Ok(CommandResult::UnknownVault);
         };
-        if let Some(answer) = ReleaseVault::answer_by_line(&command, line, *owner_epoch) {
+        if let Some(answer) = ReleaseVault::result_from_ownership(&command, line, *owner_epoch) {
             return Ok(answer);
         }
         batch.set_owned_row(shard, released_after(*owner_epoch), &mut output.rows);

@@ -13,7 +13,7 @@ use ledger_types::{Operation, Outcome, ShardId};
 
 use super::init_vault;
 use super::restore_rules::broken_rule;
-use super::result::{BlockRule, CommandResult, RestoreProgress, RestoreRefusal};
+use super::result::{BlockRule, CommandResult, RestoreProgress, RestoreRejection};
 use super::write::contract;
 use super::{CommandContext, ReplicatedCommand, Scope, TIME_NS_MAX};
 use crate::apply::block::BlockBuilder;
@@ -133,20 +133,20 @@ fn create(
     header: &BlockHeader,
     (log_epoch, retention_blocks): (u64, u64),
     context: &mut CommandContext<'_>,
-) -> Result<Result<(), RestoreRefusal>, ApplyFault> {
+) -> Result<Result<(), RestoreRejection>, ApplyFault> {
     let height = header.height;
     if height != 0 {
-        return Ok(Err(RestoreRefusal::Gap { height, next: 0 }));
+        return Ok(Err(RestoreRejection::Gap { height, next: 0 }));
     }
     let BlockHeader { shard, term, index, timestamp_ns, .. } = *header;
     if timestamp_ns > TIME_NS_MAX {
-        return Ok(Err(RestoreRefusal::InvalidBlock { height, rule: BlockRule::Time }));
+        return Ok(Err(RestoreRejection::InvalidBlock { height, rule: BlockRule::Time }));
     }
     let position = EntryPosition { shard, term, index, timestamp_ns };
     let (vault, owner) = (context.batch.vault(), ShardId(context.entry.shard));
     let mut born = born(vault, context.owner_epoch, position, retention_blocks);
     if born.header != *header {
-        return Ok(Err(RestoreRefusal::OtherChain { height }));
+        return Ok(Err(RestoreRejection::OtherChain { height }));
     }
     let row = &mut born.state.row;
     (row.owner, row.applied_index) = (owner, context.entry.index);
@@ -160,29 +160,29 @@ fn create(
 fn add(
     saved: SavedBlock,
     context: &mut CommandContext<'_>,
-) -> Result<Result<(), RestoreRefusal>, ApplyFault> {
+) -> Result<Result<(), RestoreRejection>, ApplyFault> {
     let CommandContext { batch, output, view, rules, limits, .. } = context;
     let (header, row) = (saved.header, batch.row());
     let (height, next) = (header.height, row.log_size);
     if height < next {
         let is_same = batch.header(height, *view)? == header;
-        return Ok(if is_same { Ok(()) } else { Err(RestoreRefusal::OtherChain { height }) });
+        return Ok(if is_same { Ok(()) } else { Err(RestoreRejection::OtherChain { height }) });
     }
     if row.status != VaultStatus::Restoring {
-        return Ok(Err(RestoreRefusal::NotRestoring));
+        return Ok(Err(RestoreRejection::NotRestoring));
     }
     if height > next {
-        return Ok(Err(RestoreRefusal::Gap { height, next }));
+        return Ok(Err(RestoreRejection::Gap { height, next }));
     }
     let follows = header.vault == batch.vault()
         && header.previous_hash == row.block_hash
         && header.follows_in_time(row.block_time_ns);
     if !follows {
-        return Ok(Err(RestoreRefusal::OtherChain { height }));
+        return Ok(Err(RestoreRejection::OtherChain { height }));
     }
     let (tip, log_epoch) = (batch.header(row.height, *view)?, row.log_epoch);
     if let Some(rule) = broken_rule(&saved, &tip, log_epoch, batch)? {
-        return Ok(Err(RestoreRefusal::InvalidBlock { height, rule }));
+        return Ok(Err(RestoreRejection::InvalidBlock { height, rule }));
     }
     let mut block = BlockBuilder::restored(&header, *rules);
     for transaction in saved.transactions {
@@ -196,7 +196,7 @@ fn add(
     }
     match batch.row().block_hash == header.block_hash() {
         true => Ok(Ok(())),
-        false => Ok(Err(RestoreRefusal::NotReproduced { height })),
+        false => Ok(Err(RestoreRejection::NotReproduced { height })),
     }
 }
 

@@ -8,7 +8,7 @@ use thiserror::Error;
 
 use super::system::result::SystemResult;
 use crate::apply::operations::ConditionFailure;
-use crate::rows::SequenceContract;
+use crate::rows::DedupMode;
 
 /// Result of a command, the same on every replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,7 +25,7 @@ pub enum CommandResult {
     /// The signed checkpoint was recorded.
     CheckpointRecorded,
     /// The signed checkpoint was rejected.
-    CheckpointRefused(CheckpointRefusal),
+    CheckpointRefused(CheckpointRejection),
     /// The shard does not own the vault in the command's epoch.
     WrongShard {
         /// The owner epoch known to this replica.
@@ -48,7 +48,7 @@ pub enum CommandResult {
     /// The vault is being restored and does not accept writes yet.
     VaultRestoring,
     /// The result of a restore command: the progress, or the reason for the rejection.
-    Restored(Result<RestoreProgress, RestoreRefusal>),
+    Restored(Result<RestoreProgress, RestoreRejection>),
 }
 
 /// Progress of a vault's restore.
@@ -63,7 +63,7 @@ pub struct RestoreProgress {
 /// Why a restored block is rejected. The same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
-pub enum RestoreRefusal {
+pub enum RestoreRejection {
     /// The vault has another block at this height, or the block does not follow the vault's last one.
     #[error("block {height} does not belong to this vault's chain")]
     OtherChain { height: u64 },
@@ -126,7 +126,7 @@ pub enum WriteResult {
     /// The client previously used the other deduplication mode and cannot switch.
     ContractMixed {
         /// The mode that the client used first.
-        contract: SequenceContract,
+        contract: DedupMode,
         /// The client's last committed sequence.
         last: u64,
     },
@@ -151,7 +151,7 @@ pub struct CommittedWrite {
 
 /// Why a signed checkpoint is rejected. The same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CheckpointRefusal {
+pub enum CheckpointRejection {
     /// The note is not a signed checkpoint.
     Malformed,
     /// The checkpoint belongs to another vault, or to another log epoch of this one.

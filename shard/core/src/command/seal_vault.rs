@@ -81,7 +81,11 @@ mod tests {
         let results = machine.commands(&[delete(EPOCH), create_vault(vault()), put("d")]);
         assert_eq!(results, vec![CommandResult::VaultDeleted; 3]);
         let ended = query::vault_row(&machine.rows, vault()).unwrap();
-        assert_eq!(VaultRow { applied_index: row.applied_index, ..ended }, row, "sealing is idempotent");
+        assert_eq!(
+            VaultRow { applied_index: row.applied_index, ..ended },
+            row,
+            "sealing is idempotent"
+        );
         machine.check(vault());
     }
 

@@ -30,7 +30,10 @@ impl SetRetention {
     pub fn decode(body: &[u8]) -> Result<SetRetention, DecodeError> {
         match InitVault::decode(body)? {
             InitVault { retention_blocks, log_epoch: 0 } => Ok(SetRetention { retention_blocks }),
-            _ => Err(DecodeError::Invalid { field: "log epoch", rule: "is not allowed in this command" }),
+            _ => Err(DecodeError::Invalid {
+                field: "log epoch",
+                rule: "is not allowed in this command",
+            }),
         }
     }
 }

@@ -47,7 +47,7 @@ pub use replicas::{
     TOMBSTONES_PER_COMMAND_MAX,
 };
 pub use restore_vault::RestoreVault;
-pub use result::{SystemFault, SystemRefusal, SystemResult};
+pub use result::{SystemFault, SystemRejection, SystemResult};
 pub use shards::{
     CloseShard, CreateShards, CreateSibling, SHARDS_PER_COMMAND_MAX, SetReplicationFactor,
 };
@@ -114,7 +114,7 @@ macro_rules! system_command_table {
                     $(SystemCommand::$command(_) => $command::NEEDS_CLUSTER,)+
                 };
                 if needs_cluster && !draft.has_cluster()? {
-                    return Err(SystemRefusal::NotBootstrapped.into());
+                    return Err(SystemRejection::NotBootstrapped.into());
                 }
                 match self {
                     $(SystemCommand::$command(command) => command.plan(draft),)+
@@ -246,7 +246,7 @@ pub fn plan(body: &[u8], time_ns: u64, view: &dyn EntityView) -> Result<CommandP
     };
     if operations.len() > OPERATIONS_MAX {
         // No replica could decode the transaction again.
-        let refusal = SystemRefusal::TooManyChanges { max: OPERATIONS_MAX as u64 };
+        let refusal = SystemRejection::TooManyChanges { max: OPERATIONS_MAX as u64 };
         return Ok(CommandPlan { operations: Vec::new(), result: SystemResult::Refused(refusal) });
     }
     Ok(CommandPlan { operations, result })

@@ -12,7 +12,7 @@ use crate::apply::block::{BlockBuilder, outcomes_of};
 use crate::apply::operations::Target;
 use crate::apply::output::ApplyFault;
 use crate::apply::vault_state::VaultBatch;
-use crate::rows::{ClientRow, SequenceContract, SessionRow, SessionsRow};
+use crate::rows::{ClientRow, DedupMode, SessionRow, SessionsRow};
 use crate::view::StateView;
 
 const WRITE_VERSION: u8 = 1;
@@ -188,7 +188,10 @@ impl ReplicatedCommand for WriteCommand {
             Err(failure) => return done(WriteResult::ConditionFailed(failure)),
         };
         let timestamp_ns = block.entry_time_ns();
-        assert!(key_row.is_none() || sequence > 0, "a transaction with an idempotency key must have a sequence number");
+        assert!(
+            key_row.is_none() || sequence > 0,
+            "a transaction with an idempotency key must have a sequence number"
+        );
         let assigned_sequence = sequence;
         let transaction = Transaction {
             tx_id,
@@ -258,11 +261,11 @@ fn admit(write: &PreparedWrite, batch: &VaultBatch) -> Admission {
 }
 
 /// The deduplication mode that a client commits to with its first write.
-pub(super) fn contract(dedup: &Dedup) -> Option<SequenceContract> {
+pub(super) fn contract(dedup: &Dedup) -> Option<DedupMode> {
     match dedup {
         Dedup::None => None,
-        Dedup::Sequence(_) => Some(SequenceContract::Counted),
-        Dedup::IdempotencyKey(_) => Some(SequenceContract::Keyed),
+        Dedup::Sequence(_) => Some(DedupMode::Counted),
+        Dedup::IdempotencyKey(_) => Some(DedupMode::Keyed),
     }
 }
 

@@ -122,7 +122,8 @@ impl<'a> Check<'a> {
             if stored.as_deref() == Some(&node.0[..]) {
                 self.count(Family::Blocks);
             } else {
-                let what = format!("block log node {index} at level {level} does not match the headers");
+                let what =
+                    format!("block log node {index} at level {level} does not match the headers");
                 self.issue(height, IssueKind::BlockLog, what)?;
             }
         }
@@ -140,7 +141,9 @@ impl<'a> Check<'a> {
         let Some(value) = kept.value_of(&checkpoint_key(self.vault, size))? else { return Ok(()) };
         let note = match decode_checkpoint(&value) {
             Ok(note) => SignedNote::parse(note).and_then(|note| note.checkpoint()),
-            Err(error) => return self.unreadable(height, "failed to decode signed checkpoint", &error),
+            Err(error) => {
+                return self.unreadable(height, "failed to decode signed checkpoint", &error);
+            }
         };
         let what = match note {
             Err(_) => "malformed signed checkpoint",
@@ -255,6 +258,8 @@ fn read_header(
     match BlockHeader::decode(&bytes) {
         Ok(header) if (header.vault, header.height) == (vault, height) => Ok((header, bytes)),
         Ok(_) => Err((IssueKind::Chain, "header belongs to a different block".to_owned())),
-        Err(error) => Err((IssueKind::Unreadable, format!("failed to decode block header: {error}"))),
+        Err(error) => {
+            Err((IssueKind::Unreadable, format!("failed to decode block header: {error}")))
+        }
     }
 }

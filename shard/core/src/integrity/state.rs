@@ -67,11 +67,7 @@ impl Check<'_> {
             self.step()?;
             self.count(Family::History);
             let Some((_, superseded, _)) = split_history_key(&key) else {
-                self.issue(
-                    tip,
-                    IssueKind::Unreadable,
-                    "malformed history key",
-                )?;
+                self.issue(tip, IssueKind::Unreadable, "malformed history key")?;
                 continue;
             };
             match Record::decode(&value) {
@@ -80,7 +76,9 @@ impl Check<'_> {
                     let what = "history record has an invalid height range";
                     self.issue(superseded.min(tip), IssueKind::Record, what)?;
                 }
-                Err(error) => self.unreadable(superseded.min(tip), "failed to decode history record", &error)?,
+                Err(error) => {
+                    self.unreadable(superseded.min(tip), "failed to decode history record", &error)?
+                }
             }
         }
         Ok(())
@@ -104,7 +102,11 @@ impl Check<'_> {
                 }
                 // No realistic sequence of writes reaches this value.
                 Ok(SessionsRow::Client(client)) if client.last_sequence == u64::MAX => {
-                    self.issue(tip, IssueKind::Session, "client has exhausted its sequence numbers")?;
+                    self.issue(
+                        tip,
+                        IssueKind::Session,
+                        "client has exhausted its sequence numbers",
+                    )?;
                 }
                 Ok(SessionsRow::Client(_)) => {}
                 Err(error) => self.unreadable(tip, "failed to decode session row", &error)?,

@@ -56,7 +56,9 @@ impl Check<'_> {
         let expected = walk.expected;
         match found == expected {
             true => Ok(()),
-            false => Err(wrong(format!("tree row counts differ: expected {expected:?}, found {found:?}"))),
+            false => Err(wrong(format!(
+                "tree row counts differ: expected {expected:?}, found {found:?}"
+            ))),
         }
     }
 

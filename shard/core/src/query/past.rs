@@ -106,7 +106,10 @@ impl PastTree {
             let header = stored_header(view, vault, height)?;
             let done = match tree.root() == header.state_root {
                 true => work(&state, &mut tree),
-                false => Err(ReadFault::Corrupt { what: "cached state tree belongs to a different history" }.into()),
+                false => Err(ReadFault::Corrupt {
+                    what: "cached state tree belongs to a different history",
+                }
+                .into()),
             };
             if !matches!(done, Err(QueryError::Fault(_))) {
                 self.tree = Some(tree);

@@ -30,7 +30,7 @@ impl RaftReplica {
     /// Rejects all waiting requests, and reports the shutdown once no I/O is outstanding. Returns true if the replica
     /// has shut down.
     pub(super) fn close(&mut self, effects: &mut Effects) -> bool {
-        let refusal = self.refusal_elsewhere();
+        let refusal = self.redirect_rejection();
         let refused = self.queue.drain(..);
         effects.replies.extend(refused.map(|one| Reply { token: one.token, refusal }));
         let unknown = self.pending.drain(..).flat_map(|one| one.tokens);
@@ -55,7 +55,7 @@ impl RaftReplica {
 
     /// True once the replica is shutting down and has no outstanding I/O.
     fn is_closed(&self) -> bool {
-        let is_quiet = self.open_answers == 0;
+        let is_quiet = self.outstanding_io == 0;
         match self.closing {
             None => false,
             Some(Closing::Reopen) => is_quiet,
@@ -64,7 +64,7 @@ impl RaftReplica {
     }
 
     /// The rejection for a request that another replica may be able to serve.
-    pub(super) fn refusal_elsewhere(&self) -> Refusal {
+    pub(super) fn redirect_rejection(&self) -> Refusal {
         match self.is_stopping() {
             true => Refusal::NoReplica,
             false => Refusal::NotLeader(self.other_leader()),

@@ -6,7 +6,7 @@
 //! its own log. The repair never touches the log or the hard state. With a stopped state machine, the replica leads
 //! only until another one has its entries.
 //!
-//! A leader that cannot bring any healthy member up to date steps down: see [`RaftReplica::step_aside_if_stuck`].
+//! A leader that cannot bring any healthy member up to date steps down: see [`RaftReplica::step_down_if_stuck`].
 //!
 //! The request and the offer use fields of the raft-rs message that are unused in heartbeat responses and snapshots
 //! respectively, so raft-rs ignores both.
@@ -56,14 +56,14 @@ pub(super) struct Damage {
     /// Ticks since that index last advanced.
     ticks_stuck: usize,
     /// Number of times this replica has stepped down.
-    times_aside: u32,
+    times_stepped_down: u32,
 }
 
 impl Damage {
     fn new(machine: Machine, wanted: u64) -> Damage {
         let (ticks_alone, asked_at, reached) = (0, None, (0, 0));
-        let (ticks_stuck, times_aside) = (0, 0);
-        Damage { machine, wanted, ticks_alone, asked_at, reached, ticks_stuck, times_aside }
+        let (ticks_stuck, times_stepped_down) = (0, 0);
+        Damage { machine, wanted, ticks_alone, asked_at, reached, ticks_stuck, times_stepped_down }
     }
 
     /// True while committed entries do not reach the state machine.
@@ -79,7 +79,8 @@ impl Damage {
             return false;
         }
         self.ticks_stuck += 1;
-        let patience = (TIMEOUTS_STUCK * election_ticks) << self.times_aside.min(DOUBLINGS_MAX);
+        let patience =
+            (TIMEOUTS_STUCK * election_ticks) << self.times_stepped_down.min(DOUBLINGS_MAX);
         self.ticks_stuck >= patience
     }
 }
@@ -112,8 +113,8 @@ impl RaftReplica {
 
     /// True if the replica campaigns only after a long time without a leader: its state machine is stopped, or it
     /// failed to catch up the others as leader.
-    pub(super) fn leaves_lead_to_others(&self) -> bool {
-        self.is_machine_stopped() || self.damage.is_some_and(|damage| damage.times_aside > 0)
+    pub(super) fn defers_campaign(&self) -> bool {
+        self.is_machine_stopped() || self.damage.is_some_and(|damage| damage.times_stepped_down > 0)
     }
 
     /// True once the state machine has processed every entry that it was given.
@@ -128,7 +129,10 @@ impl RaftReplica {
     /// Marks committed entries that the state machine does not get as applied in raft and the cache: the new state will
     /// include them, or they are read from the log again.
     pub(super) fn pass_over(&mut self) {
-        assert!(self.is_machine_stopped(), "entries are skipped only while the state machine is stopped");
+        assert!(
+            self.is_machine_stopped(),
+            "entries are skipped only while the state machine is stopped"
+        );
         self.raw.advance_apply_to(self.apply_sent);
         self.raw.mut_store().cache.applied_to(self.apply_sent);
     }
@@ -147,14 +151,16 @@ impl RaftReplica {
     /// timer still runs until the replica may vote for another candidate.
     pub(super) fn keep_from_campaigning(&mut self) {
         let (timeout, elapsed) = (self.config.election_ticks, self.raw.raft.election_elapsed);
-        let waits_for_others = self.leaves_lead_to_others()
+        let waits_for_others = self.defers_campaign()
             && self.damage.as_mut().is_some_and(|damage| {
                 damage.ticks_alone = if elapsed < timeout { 0 } else { damage.ticks_alone + 1 };
                 // A replica that stepped down is the last to campaign again.
-                let timeouts = TIMEOUTS_ALONE * if damage.times_aside > 0 { 2 } else { 1 };
+                let timeouts = TIMEOUTS_ALONE * if damage.times_stepped_down > 0 { 2 } else { 1 };
                 damage.ticks_alone < timeouts * timeout
             });
-        if (waits_for_others || self.is_mute()) && self.raw.raft.state != StateRole::Leader {
+        if (waits_for_others || self.is_voting_suspended())
+            && self.raw.raft.state != StateRole::Leader
+        {
             let elapsed = &mut self.raw.raft.election_elapsed;
             *elapsed = (*elapsed).min(self.config.election_ticks);
         }
@@ -170,7 +176,7 @@ impl RaftReplica {
     /// True while this replica must not vote: it may have lost a committed entry, and its vote could elect a leader
     /// without it. An entry of a later term ends this. Its leader was elected without this vote, and so by a majority
     /// that kept what it acknowledged; it has all committed entries, and this log has them before that entry.
-    pub(super) fn is_mute(&self) -> bool {
+    pub(super) fn is_voting_suspended(&self) -> bool {
         self.lost_term > 0 && self.raw.raft.raft_log.last_term() <= self.lost_term
     }
 
@@ -197,15 +203,19 @@ impl RaftReplica {
     }
 
     /// For a leader: returns the match index and ID of the most up-to-date recently active voter, among those whose
-    /// corruption status equals `is_sick`. Ignores this replica and voters on `excluded` nodes.
-    fn best_voter(&self, is_sick: bool, excluded: &BTreeSet<NodeId>) -> Option<(u64, u64)> {
+    /// corruption status equals `is_member_corrupt`. Ignores this replica and voters on `excluded` nodes.
+    fn best_voter(
+        &self,
+        is_member_corrupt: bool,
+        excluded: &BTreeSet<NodeId>,
+    ) -> Option<(u64, u64)> {
         let prs = self.raw.raft.prs();
         let voters = prs.conf().voters();
         let others = prs.iter().filter(|(id, progress)| {
             **id != self.replica_id.0
                 && progress.recent_active
                 && voters.contains(**id)
-                && self.is_sick(**id) == is_sick
+                && self.is_member_corrupt(**id) == is_member_corrupt
                 && self.table.get(*id).is_none_or(|node| !excluded.contains(node))
         });
         others.map(|(id, progress)| (progress.matched, *id)).max()
@@ -215,7 +225,7 @@ impl RaftReplica {
     /// entries that its log no longer has or cannot read, and it cannot provide a snapshot. Another corrupt replica
     /// that has these entries can lead until a healthy one has them too, which then repairs both. Members on full disks
     /// are ignored, since they accept entries from no leader. Returns true if this replica stepped down.
-    pub(super) fn step_aside_if_stuck(&mut self, full_nodes: &BTreeSet<NodeId>) -> bool {
+    pub(super) fn step_down_if_stuck(&mut self, full_nodes: &BTreeSet<NodeId>) -> bool {
         // Right after raft-rs resets its activity flags, there are none.
         let healthy = self.best_voter(false, full_nodes);
         let sick = self.best_voter(true, &BTreeSet::new());
@@ -231,14 +241,14 @@ impl RaftReplica {
             return false;
         }
         (damage.ticks_stuck, damage.ticks_alone) = (0, 0);
-        damage.times_aside = damage.times_aside.saturating_add(1);
+        damage.times_stepped_down = damage.times_stepped_down.saturating_add(1);
         self.raw.raft.become_follower(term, raft::INVALID_ID);
         self.keep_election_timeout();
         true
     }
 
     /// For a leader: true if the member reported that its state is corrupt.
-    pub(super) fn is_sick(&self, id: u64) -> bool {
+    pub(super) fn is_member_corrupt(&self, id: u64) -> bool {
         self.raw.store().offers.borrow().is_repair(id)
     }
 
@@ -252,7 +262,7 @@ impl RaftReplica {
     }
 
     /// For a leader: processes the corruption report that every heartbeat response carries.
-    pub(super) fn hear_of_damage(&mut self, message: &Message) {
+    pub(super) fn handle_corruption_report(&mut self, message: &Message) {
         if self.raw.raft.state == StateRole::Leader {
             if message.request_snapshot > 0 && self.raw.raft.lead_transferee == Some(message.from) {
                 // The transferee will not campaign, and writes would be blocked for an election timeout.
@@ -315,7 +325,7 @@ impl RaftReplica {
         }
         damage.machine = Machine::Stopped;
         incoming.phase = Phase::Repairing;
-        self.open_answers += 1;
+        self.outstanding_io += 1;
         effects.installs.push(InstallSnapshot {
             manifest: manifest.clone(),
             ready: 0,
@@ -332,7 +342,7 @@ impl RaftReplica {
             self.incoming.as_ref().is_some_and(|one| one.phase == Phase::Repairing),
             "no repair is in progress"
         );
-        self.open_answers -= 1;
+        self.outstanding_io -= 1;
         if is_done {
             self.closing.get_or_insert(Closing::Reopen);
         } else {

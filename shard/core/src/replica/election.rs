@@ -10,7 +10,7 @@ use raft::StateRole;
 
 use super::RaftReplica;
 use super::members::ConfDurability;
-use super::preference_rest::PreferenceRest;
+use super::preference_rest::TransferBackoff;
 use crate::effects::{Effects, Refusal, Reply, Role};
 use crate::leadership_transfers::successor;
 
@@ -23,8 +23,8 @@ impl RaftReplica {
         if self.preferred_leader != preferred {
             self.preferred_leader = preferred;
             // The backoff applied only to the previously preferred voter.
-            self.preference_rest = PreferenceRest::default();
-            self.draw_election_timeout();
+            self.preference_rest = TransferBackoff::default();
+            self.randomize_election_timeout();
             self.keep_election_timeout();
         }
     }
@@ -33,7 +33,7 @@ impl RaftReplica {
     pub(crate) fn set_ineligible(&mut self, is_ineligible: bool) {
         if self.is_ineligible != is_ineligible {
             self.is_ineligible = is_ineligible;
-            self.draw_election_timeout();
+            self.randomize_election_timeout();
             self.keep_election_timeout();
         }
     }
@@ -63,9 +63,7 @@ impl RaftReplica {
         }
         self.ticks_leading = self.ticks_leading.saturating_add(1);
         match self.damage {
-            Some(_) => {
-                self.step_aside_if_stuck(full_nodes) || self.transfer_leadership_if_damaged()
-            }
+            Some(_) => self.step_down_if_stuck(full_nodes) || self.transfer_leadership_if_damaged(),
             None => self.transfer_to_preferred(lagging_nodes),
         }
     }
@@ -135,7 +133,7 @@ impl RaftReplica {
         }
         let commit = self.raw.raft.raft_log.committed;
         let progress = self.raw.raft.prs().get(preferred);
-        let is_ready = !self.is_sick(preferred)
+        let is_ready = !self.is_member_corrupt(preferred)
             && progress.is_some_and(|one| one.recent_active && one.matched >= commit)
             && self.table.get(&preferred).is_some_and(|node| !lagging_nodes.contains(node));
         if is_ready {
@@ -150,7 +148,8 @@ impl RaftReplica {
     pub(crate) fn campaign(&mut self, now_ms: u64) {
         let knows_leader = self.raw.raft.leader_id != raft::INVALID_ID;
         // raft itself would let a learner campaign, and at once elect a replica that knows of no voters.
-        let may_lead = self.raw.raft.promotable() && !self.stands_still() && !self.is_mute();
+        let may_lead =
+            self.raw.raft.promotable() && !self.stands_still() && !self.is_voting_suspended();
         if may_lead && !self.has_campaigned && !knows_leader {
             if self.is_campaign_embargoed(now_ms) {
                 self.lease.is_campaign_deferred = true;
@@ -167,7 +166,7 @@ impl RaftReplica {
     /// back immediately and can only be repaired while another replica leads.
     pub(crate) fn transfer(&mut self, to: ReplicaId) {
         let is_leader = self.raw.raft.state == StateRole::Leader;
-        if is_leader && to != self.replica_id && !self.is_sick(to.0) {
+        if is_leader && to != self.replica_id && !self.is_member_corrupt(to.0) {
             self.raw.transfer_leader(to.0);
             if self.raw.raft.lead_transferee.is_some() {
                 self.lease.begin_transfer(self.raw.raft.term);
@@ -180,7 +179,7 @@ impl RaftReplica {
     /// other one responds.
     pub(crate) fn give_up_lead(&mut self, attempt: usize, lagging_nodes: &BTreeSet<NodeId>) {
         let mut others = self.voters();
-        others.retain(|id| *id != self.replica_id.0 && !self.is_sick(*id));
+        others.retain(|id| *id != self.replica_id.0 && !self.is_member_corrupt(*id));
         let is_lagging =
             |id: &u64| self.table.get(id).is_some_and(|node| lagging_nodes.contains(node));
         let answers = |id: &u64| self.raw.raft.prs().get(*id).is_some_and(|one| one.recent_active);
@@ -197,7 +196,11 @@ impl RaftReplica {
     }
 
     /// Handles a change of role, term or leader: requests that waited for the old leader are failed or retried.
-    pub(super) fn leave_view(&mut self, view: (Role, u64, Option<NodeId>), effects: &mut Effects) {
+    pub(super) fn handle_leader_change(
+        &mut self,
+        view: (Role, u64, Option<NodeId>),
+        effects: &mut Effects,
+    ) {
         let was_leader = self.reported.0 == Role::Leader;
         if was_leader && (view.0 != Role::Leader || view.1 != self.reported.1) {
             let refusal = Refusal::OutcomeUnknown;
@@ -228,16 +231,16 @@ impl RaftReplica {
         let seen = (raft.term, raft.state, raft.leader_id);
         if seen != self.drawn_for {
             self.drawn_for = seen;
-            self.draw_election_timeout();
+            self.randomize_election_timeout();
         }
-        let timeout = match self.leaves_lead_to_others() || self.is_mute() {
+        let timeout = match self.defers_campaign() || self.is_voting_suspended() {
             true => self.longest_election_timeout(),
             false => self.election_timeout,
         };
         self.raw.raft.set_randomized_election_timeout(timeout);
     }
 
-    pub(super) fn draw_election_timeout(&mut self) {
+    pub(super) fn randomize_election_timeout(&mut self) {
         self.random = split_mix(self.random);
         let timeouts = self.election_timeouts();
         let drawn = usize::try_from(self.random % timeouts.len() as u64);

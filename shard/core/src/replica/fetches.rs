@@ -18,7 +18,7 @@ impl RaftReplica {
         for wanted in ranges {
             let max_bytes = wanted.max_bytes.min(FETCH_BYTES_MAX);
             let (low, high) = (wanted.low, wanted.high);
-            self.open_answers += 1;
+            self.outstanding_io += 1;
             effects.fetches.push(FetchLog { shard, low, high, max_bytes });
         }
     }
@@ -30,7 +30,7 @@ impl RaftReplica {
         if entries.is_empty() && !is_gone {
             return self.log_unreadable(low, effects);
         }
-        self.open_answers -= 1;
+        self.outstanding_io -= 1;
         self.raw.mut_store().cache.hold_fetched(low, entries);
         let waiting = self.raw.store().contexts.borrow_mut().remove(&low);
         for context in waiting.into_iter().flatten() {
@@ -68,7 +68,7 @@ impl RaftReplica {
             return self.fetched(low, Vec::new(), effects);
         }
         // The log of a corrupt replica is not truncated. Another leader will have the entries.
-        self.open_answers -= 1;
+        self.outstanding_io -= 1;
         self.raw.mut_store().cache.hold_fetched(low, Vec::new());
         self.raw.store().contexts.borrow_mut().remove(&low);
     }

@@ -18,7 +18,7 @@ use raft::eraftpb::{self, EntryType, Message, MessageType};
 use raft_prost::Message as _;
 
 use super::members::is_change;
-use super::offers::LogRoom;
+use super::offers::LogSizeLimits;
 use super::storage::{checksum_context, checksum_of, kind_of};
 use super::{PendingEntry, RaftReplica};
 use crate::command::{check_entry_data, is_too_new};
@@ -49,7 +49,7 @@ fn counted_max(now: Now) -> u64 {
 }
 
 /// True if a Raft message contains entries or a snapshot, which a node with a full disk cannot accept.
-pub fn brings_data(payload: &[u8]) -> bool {
+pub fn carries_log_data(payload: &[u8]) -> bool {
     let has_data = |message: Message| {
         !message.entries.is_empty() || message.msg_type == MessageType::MsgSnapshot as i32
     };
@@ -119,7 +119,7 @@ impl RaftReplica {
             return Ok(None);
         }
         let leads = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat);
-        if leads && self.doubt.is_deaf_to(decoded.term, self.config.election_ticks) {
+        if leads && self.doubt.ignores_leader_of(decoded.term, self.config.election_ticks) {
             return Ok(None);
         }
         // A message of an earlier term only gets a response; its entries are not appended.
@@ -246,7 +246,7 @@ pub(super) enum Pace {
 
 impl Pace {
     /// The pace of the next tick, for a log of this size.
-    pub(super) fn next(self, log_bytes: u64, room: Option<LogRoom>) -> Pace {
+    pub(super) fn next(self, log_bytes: u64, room: Option<LogSizeLimits>) -> Pace {
         let Some(room) = room.filter(|room| log_bytes >= room.free) else { return Pace::Free };
         let share = room.full.saturating_sub(log_bytes) / TICKS_TO_FILL;
         let share = share.clamp(BYTES_PER_TICK_MIN, 1 << 40) as i64;
@@ -305,11 +305,11 @@ impl RaftReplica {
         if self.raw.raft.lead_transferee.is_some() {
             // raft-rs drops proposals during a leadership transfer, so keep them queued until it succeeds or is
             // aborted.
-            return self.thin_queue(now, effects);
+            return self.shed_queued_proposals(now, effects);
         }
         while !self.queue.is_empty() {
             if !self.pace.has_room() {
-                return self.thin_queue(now, effects);
+                return self.shed_queued_proposals(now, effects);
             }
             let mut builder = EntryBuilder::new(self.replica_id, now.wall_ns)
                 .under(self.config.feature_level, now.is_agreed)
@@ -328,7 +328,11 @@ impl RaftReplica {
                     continue;
                 }
                 let place = builder.push(&next.command);
-                assert_eq!(place as usize, tokens.len(), "each token must match its command's position");
+                assert_eq!(
+                    place as usize,
+                    tokens.len(),
+                    "each token must match its command's position"
+                );
                 tokens.push(next.token);
             }
             if !tokens.is_empty() {
@@ -371,7 +375,7 @@ impl RaftReplica {
     }
 
     /// Rejects queued requests that are past their deadline, and the newest ones if the queue is too large.
-    pub(super) fn thin_queue(&mut self, now: Now, effects: &mut Effects) {
+    pub(super) fn shed_queued_proposals(&mut self, now: Now, effects: &mut Effects) {
         let mut bytes = 0;
         self.queue.retain(|one| {
             let refusal = match one.deadline_ms <= now.monotonic_ms {

@@ -32,7 +32,7 @@ const INTRODUCED_MAX: usize = 8;
 
 /// The leaders that members have confirmed, and the unknown leader that awaits confirmation.
 #[derive(Default)]
-pub(super) struct LeaderIntroductions {
+pub(super) struct LeaderVerification {
     /// Leaders that a member named, and their nodes.
     known: BTreeMap<u64, NodeId>,
     /// An unknown leader that no member has named.
@@ -48,7 +48,7 @@ struct UnknownLeader {
     silent_ticks: usize,
 }
 
-impl LeaderIntroductions {
+impl LeaderVerification {
     /// True if a peer that claims to lead is accepted. Otherwise the members will be asked.
     fn admits(&mut self, leader: (u64, NodeId), election_ticks: usize) -> bool {
         if self.known.get(&leader.0) == Some(&leader.1) {
@@ -132,7 +132,12 @@ impl RaftReplica {
     }
 
     /// Processes a leader query, its response, or a wake request.
-    pub(super) fn take_word(&mut self, from: NodeId, message: &RaftMessage, effects: &mut Effects) {
+    pub(super) fn step_non_raft_message(
+        &mut self,
+        from: NodeId,
+        message: &RaftMessage,
+        effects: &mut Effects,
+    ) {
         if message.to != self.replica_id {
             return;
         }

@@ -37,7 +37,7 @@ impl LeaderSuspicion {
     }
 
     /// True while the leader of this term is ignored.
-    pub(super) fn is_deaf_to(&self, term: u64, election_ticks: usize) -> bool {
+    pub(super) fn ignores_leader_of(&self, term: u64, election_ticks: usize) -> bool {
         self.since.is_some_and(|(doubted, ticks)| doubted == term && ticks >= election_ticks)
     }
 }

@@ -207,7 +207,7 @@ impl RaftReplica {
 
     /// Applies the membership changes among committed entries and records the result of each. From then on raft uses
     /// the new configuration; the rows follow when the entries are applied.
-    pub(super) fn take_members_over(&mut self, committed: &mut CommittedEntries) {
+    pub(super) fn apply_conf_changes(&mut self, committed: &mut CommittedEntries) {
         for entry in &committed.entries {
             if entry.kind == EntryKind::Normal {
                 continue;

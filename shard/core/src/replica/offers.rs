@@ -24,7 +24,7 @@ const ATTEMPTS_MAX: u32 = 30;
 
 /// How large the log may become while a member gets a snapshot and the entries after it, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct LogRoom {
+pub(super) struct LogSizeLimits {
     /// Up to this size, writes are not throttled.
     pub(super) free: u64,
     /// The log should not grow beyond this size.
@@ -43,7 +43,7 @@ pub(super) enum Offer {
     /// Raft has offered them to the member.
     Sent { files: Files, idle_ticks: u32 },
     /// The member has installed them, and now gets the entries written since from the log.
-    Following { matched: u64, idle_ticks: u32, room: LogRoom },
+    Following { matched: u64, idle_ticks: u32, room: LogSizeLimits },
 }
 
 #[derive(Debug)]
@@ -61,13 +61,13 @@ pub(super) struct Files {
 impl Files {
     /// The log may grow by the size of the snapshot plus the reserve: half of that in proportion to the transferred
     /// bytes, and a quarter each before and after the transfer.
-    fn room(&self, reserve: u64) -> LogRoom {
+    fn room(&self, reserve: u64) -> LogSizeLimits {
         let bytes = self.manifest.bytes();
         let growth = reserve.saturating_add(bytes);
         let sent = u128::from(self.sent_bytes.min(bytes));
         let share = u128::from(growth / 2) * sent / u128::from(bytes.max(1));
         let with_bytes = u64::try_from(share).expect("at most half of the growth");
-        LogRoom {
+        LogSizeLimits {
             free: self.log_bytes.saturating_add(growth / 4 + with_bytes),
             full: self.log_bytes.saturating_add(growth),
         }
@@ -134,12 +134,16 @@ impl Offers {
         let is_ready = |to: &u64| matches!(self.offers.get(to), Some(Offer::Ready(_)));
         let ready = self.repairs.iter().map(|(&to, &index_min)| (to, index_min));
         let ready: Vec<(u64, u64)> = ready.filter(|(to, _)| is_ready(to)).collect();
-        let take = |(to, index_min)| Some((to, self.take_up(to, index_min)?));
+        let take = |(to, index_min)| Some((to, self.take_ready_snapshot(to, index_min)?));
         ready.into_iter().filter_map(take).collect()
     }
 
     /// Raft wants to send a snapshot at `index_min` or later: returns one that is ready, or records the request.
-    pub(super) fn take_up(&mut self, to: u64, index_min: u64) -> Option<SnapshotManifest> {
+    pub(super) fn take_ready_snapshot(
+        &mut self,
+        to: u64,
+        index_min: u64,
+    ) -> Option<SnapshotManifest> {
         let offer = self.offers.entry(to).or_insert(Offer::Wanted);
         let mut files = match mem::replace(offer, Offer::Wanted) {
             Offer::Ready(files) => files,
@@ -317,7 +321,7 @@ impl Offers {
 
     /// How large the log may become for the members that are currently receiving a snapshot; `None` if there are none.
     /// A member that has not started yet gets a newer snapshot instead.
-    pub(super) fn room(&self, reserve: u64) -> Option<LogRoom> {
+    pub(super) fn room(&self, reserve: u64) -> Option<LogSizeLimits> {
         let rooms = self.offers.values().filter_map(|offer| match offer {
             Offer::Sent { files, .. } if files.sent_bytes > 0 => Some(files.room(reserve)),
             Offer::Following { room, .. } => Some(*room),

@@ -7,22 +7,22 @@
 /// Maximum number of times that the backoff doubles.
 const DOUBLINGS_MAX: u32 = 5;
 /// The backoff is reset after this many backoff periods without a transfer.
-const RESTS_SOON: u32 = 8;
+const BACKOFF_RESET_PERIODS: u32 = 8;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PreferenceRest {
+pub(super) struct TransferBackoff {
     /// Ticks since the last transfer; `u32::MAX` before the first one.
     ticks: u32,
     doublings: u32,
 }
 
-impl Default for PreferenceRest {
-    fn default() -> PreferenceRest {
-        PreferenceRest { ticks: u32::MAX, doublings: 0 }
+impl Default for TransferBackoff {
+    fn default() -> TransferBackoff {
+        TransferBackoff { ticks: u32::MAX, doublings: 0 }
     }
 }
 
-impl PreferenceRest {
+impl TransferBackoff {
     /// Counts a tick, whether or not this replica leads.
     pub(super) fn tick(&mut self) {
         self.ticks = self.ticks.saturating_add(1);
@@ -40,7 +40,7 @@ impl PreferenceRest {
 
     /// Records a leadership transfer to the preferred voter, and starts the next backoff.
     pub(super) fn begin(&mut self, shortest: u32) {
-        let is_soon = self.ticks < self.length(shortest).saturating_mul(RESTS_SOON);
+        let is_soon = self.ticks < self.length(shortest).saturating_mul(BACKOFF_RESET_PERIODS);
         self.doublings = if is_soon { (self.doublings + 1).min(DOUBLINGS_MAX) } else { 0 };
         self.ticks = 0;
     }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     /// Returns the ticks before each of the next transfers, if leadership always comes back immediately.
-    fn rests(rest: &mut PreferenceRest, times: usize) -> Vec<u32> {
+    fn rests(rest: &mut TransferBackoff, times: usize) -> Vec<u32> {
         let next = |_| {
             let mut ticks = 0;
             while !rest.is_over(40) {
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn backoff_doubles_on_repeated_transfers_and_resets_when_idle() {
-        let mut rest = PreferenceRest::default();
+        let mut rest = TransferBackoff::default();
         assert_eq!(rests(&mut rest, 9), [0, 40, 80, 160, 320, 640, 1280, 1280, 1280]);
         (0..8 * 1280).for_each(|_| rest.tick());
         assert_eq!(rests(&mut rest, 3), [0, 40, 80]);

@@ -269,12 +269,13 @@ impl RaftReplica {
         let has_requests =
             !self.queue.is_empty() || self.has_reads() || raft.pending_read_count() > 0;
         let has_snapshot = self.incoming.is_some() || self.has_offers();
-        let is_healthy = self.damage.is_none() && !self.is_mute() && self.closing.is_none();
+        let is_healthy =
+            self.damage.is_none() && !self.is_voting_suspended() && self.closing.is_none();
         let has_timers = raft.lead_transferee.is_some()
             || self.introductions.is_waiting()
             || self.doubt.is_active();
         self.applied == raft.raft_log.last_index()
-            && self.open_answers == 0
+            && self.outstanding_io == 0
             && is_healthy
             && !(has_requests || has_snapshot || has_timers)
     }

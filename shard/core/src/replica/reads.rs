@@ -80,7 +80,7 @@ impl RaftReplica {
 
     /// Rejects every waiting read, because the local state no longer follows the log.
     pub(super) fn refuse_reads(&mut self, effects: &mut Effects) {
-        let result = Err(self.refusal_elsewhere());
+        let result = Err(self.redirect_rejection());
         let asked = self.round.take().map_or(Vec::new(), |round| round.reads);
         let confirmed = mem::take(&mut self.confirmed).into_iter().flat_map(|(_, reads)| reads);
         let waiting = mem::take(&mut self.reads).into_iter().chain(asked).chain(confirmed);

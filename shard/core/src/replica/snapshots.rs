@@ -199,7 +199,7 @@ impl RaftReplica {
         self.members_epoch = row.conf_state.epoch;
         self.set_table(table);
         let (replica_id, keeps_log) = (self.replica_id, false);
-        self.open_answers += 1;
+        self.outstanding_io += 1;
         effects.installs.push(InstallSnapshot {
             manifest,
             ready,
@@ -225,7 +225,7 @@ impl RaftReplica {
     /// replica shuts down and restarts from its rows. The snapshot has not been acknowledged to any peer.
     pub(crate) fn not_installed(&mut self) {
         assert!(self.is_installing(), "no snapshot installation is in progress");
-        self.open_answers -= 1;
+        self.outstanding_io -= 1;
         self.unpersisted.clear();
         self.incoming = None;
         // Nothing was being applied when raft restored the snapshot.

@@ -11,11 +11,11 @@ use raft::{Config, RawNode, StateRole};
 use super::RaftReplica;
 use super::election::split_mix;
 use super::intake::Pace;
-use super::introductions::LeaderIntroductions;
+use super::introductions::LeaderVerification;
 use super::leader_suspicion::LeaderSuspicion;
 use super::lease::LeaseState;
 use super::members::ConfDurability;
-use super::preference_rest::PreferenceRest;
+use super::preference_rest::TransferBackoff;
 use super::quiescence::Quiescence;
 use super::storage::{LogCache, LogStorage, to_raft_conf_state};
 use super::truncation::{LogSample, truncation_batch};
@@ -70,7 +70,10 @@ impl RaftReplica {
     pub(crate) fn new(boot: ReplicaBoot, config: &CoreConfig) -> RaftReplica {
         let hard_state = durable_hard_state(&boot);
         let ReplicaBoot { shard, replica_id, replicas, .. } = boot;
-        assert!(boot.truncated.0 <= boot.applied && boot.applied <= boot.last_index, "the applied index must be within the log");
+        assert!(
+            boot.truncated.0 <= boot.applied && boot.applied <= boot.last_index,
+            "the applied index must be within the log"
+        );
         let cache = LogCache::new(
             boot.truncated,
             boot.term_runs,
@@ -95,7 +98,7 @@ impl RaftReplica {
             table: replicas.iter().map(|one| (one.replica_id.0, one.node)).collect(),
             members_epoch: boot.conf_state.epoch,
             unknown_peers: BTreeMap::new(),
-            introductions: LeaderIntroductions::default(),
+            introductions: LeaderVerification::default(),
             doubt: LeaderSuspicion::default(),
             raw,
             config: config.clone(),
@@ -105,7 +108,7 @@ impl RaftReplica {
             drawn_for: (0, StateRole::Leader, raft::INVALID_ID),
             preferred_leader: None,
             is_ineligible: false,
-            preference_rest: PreferenceRest::default(),
+            preference_rest: TransferBackoff::default(),
             quiescence: Quiescence::default(),
             queue: VecDeque::new(),
             pending: VecDeque::new(),
@@ -126,7 +129,7 @@ impl RaftReplica {
             damage: None,
             lost_term: 0,
             closing: None,
-            open_answers: 0,
+            outstanding_io: 0,
             leader_log_floor: 0,
             heard_commit: None,
             ticks_since_truncation: 0,

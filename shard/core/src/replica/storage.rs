@@ -71,7 +71,8 @@ impl Storage for LogStorage {
         // raft-rs panics on any other error (trap 10).
         let unavailable = || raft::Error::from(StorageError::SnapshotTemporarilyUnavailable);
         let index_min = request_index.max(self.cache.first_index() - 1);
-        let manifest = self.offers.borrow_mut().take_up(to, index_min).ok_or_else(unavailable)?;
+        let manifest =
+            self.offers.borrow_mut().take_ready_snapshot(to, index_min).ok_or_else(unavailable)?;
         Ok(to_raft_snapshot(&manifest))
     }
 }
@@ -244,7 +245,10 @@ impl LogCache {
 
     /// Truncates the log up to an applied entry and returns that entry's term.
     pub(super) fn truncate(&mut self, index: u64) -> u64 {
-        assert!(index > self.truncated.0 && index <= self.applied, "only applied entries may be truncated");
+        assert!(
+            index > self.truncated.0 && index <= self.applied,
+            "only applied entries may be truncated"
+        );
         let term = self.term(index).expect("the entry is in the log");
         self.truncated = (index, term);
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
@@ -388,7 +392,10 @@ impl LogCache {
 
     /// Advances the applied index and releases old entries over the budget.
     pub(super) fn applied_to(&mut self, applied: u64) {
-        assert!(applied >= self.applied && applied <= self.last, "the applied index must be monotonic and within the log");
+        assert!(
+            applied >= self.applied && applied <= self.last,
+            "the applied index must be monotonic and within the log"
+        );
         self.applied = applied;
         while self.bytes > self.bytes_max
             && let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= applied)

@@ -183,7 +183,11 @@ fn removed_leader_steps_down() {
     replica.change_members(0, &MemberChange::LeaveJoint);
     let leave = ConfChangeV2::default();
     let before = replica.status().last_index;
-    assert_eq!(replica.raw.raft.raft_log.last_index(), before, "a leader does not propose its own removal");
+    assert_eq!(
+        replica.raw.raft.raft_log.last_index(),
+        before,
+        "a leader does not propose its own removal"
+    );
 
     // Its predecessor may still have proposed it.
     let entry = LogEntry {
@@ -195,7 +199,7 @@ fn removed_leader_steps_down() {
     };
     let mut committed =
         CommittedEntries { shard: ShardId(1), entries: vec![entry], members: Vec::new() };
-    replica.take_members_over(&mut committed);
+    replica.apply_conf_changes(&mut committed);
     assert_eq!(committed.members[0].conf_state.voters, [2]);
     replica.collect(Now::default(), &mut effects);
     assert_eq!(replica.status().role, Role::Follower);
@@ -309,13 +313,13 @@ fn missing_log_entry_truncates_log_without_panic() {
     }
     replica.collect(Now::default(), &mut effects);
     replica.applied(7);
-    let open_answers = replica.open_answers;
+    let outstanding_io = replica.outstanding_io;
     // As if raft had asked for entry 6.
-    replica.open_answers += 1;
+    replica.outstanding_io += 1;
     replica.fetched(6, Vec::new(), &mut effects);
     let begins = effects.truncations.iter().map(|one| (one.index, one.replaced.is_some()));
     assert_eq!(begins.collect::<Vec<_>>(), [(7, true)]);
-    assert_eq!(replica.open_answers, open_answers, "it was answered");
+    assert_eq!(replica.outstanding_io, outstanding_io, "it was answered");
 }
 
 #[test]
@@ -348,7 +352,7 @@ fn corrupt_leader_ignores_healthy_voter_with_full_disk() {
         }
         replica.raw.store().offers.borrow_mut().want_repair(3, 1);
         let full_nodes = full_nodes.iter().copied().collect();
-        (0..1000).any(|_| replica.step_aside_if_stuck(&full_nodes))
+        (0..1000).any(|_| replica.step_down_if_stuck(&full_nodes))
     };
     assert!(steps_aside(&[]));
     assert!(!steps_aside(&[NodeId(2)]));

@@ -71,7 +71,7 @@ fn owned_row() -> OwnedRow {
 }
 
 fn client_row() -> ClientRow {
-    ClientRow { last_sequence: 8, contract: SequenceContract::Keyed }
+    ClientRow { last_sequence: 8, contract: DedupMode::Keyed }
 }
 
 fn local_state() -> LocalState {

@@ -204,7 +204,10 @@ impl VaultRow {
     /// the tip.
     pub fn contradiction(&self) -> Option<&'static str> {
         let rules = [
-            (self.log_size.checked_sub(1) == Some(self.height), "vault log size does not match its height"),
+            (
+                self.log_size.checked_sub(1) == Some(self.height),
+                "vault log size does not match its height",
+            ),
             (self.tree_anchor.height <= self.height, "vault tree anchor is beyond the tip"),
             (self.history_floor <= self.height, "vault history floor is beyond the tip"),
             (

@@ -81,7 +81,7 @@ fn receive_rejects_misplaced_or_invalid_chunks() {
     let digest = hash::plain(&bytes);
     for (file, offset) in [(0, 1), (1, 0), (99, 0)] {
         let error = staging.write(file, offset, &bytes, &digest).unwrap_err();
-        assert!(matches!(error, SnapshotError::WrongPlace { .. }), "{error}");
+        assert!(matches!(error, SnapshotError::UnexpectedOffset { .. }), "{error}");
     }
     let error = staging.write(0, 0, &bytes, &hash::plain(b"other")).unwrap_err();
     assert!(matches!(error, SnapshotError::ChunkDigest { .. }), "{error}");

@@ -9,7 +9,7 @@ use super::super::workers::{WorkerParts, Workers};
 use super::destruction::{ENDED, assert_destroyed};
 use super::*;
 use crate::Fatal;
-use crate::damage::DamagedReplicas;
+use crate::damage::CorruptReplicas;
 use crate::ingress::{Event, ExclusiveJob};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ fn start_with(
         applier: node.applier.clone(),
         events,
         metrics: node.metrics.clone(),
-        damages: Arc::new(DamagedReplicas::new(bounded(16).0, node.metrics.clone())),
+        damages: Arc::new(CorruptReplicas::new(bounded(16).0, node.metrics.clone())),
         scrub_bytes_per_second: 0,
         fatal,
     };

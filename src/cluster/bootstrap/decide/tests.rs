@@ -11,7 +11,7 @@ use ledger_types::StoreId;
 
 use super::*;
 use crate::membership::promises::{
-    ClusterStanding, PromiseRefusal, PromiseWrite, answer_adopt, answer_promise,
+    BootstrapState, PromiseRejection, PromiseWrite, answer_adopt, answer_promise,
 };
 
 fn founder(number: u8) -> Founder {
@@ -33,8 +33,8 @@ fn peer(number: u8, expect: usize) -> PeerView {
     PeerView { founder: founder(number), expect, cluster: None, promise: None }
 }
 
-fn view(me: u8, expect: usize, peers: &[u8]) -> FoundingView {
-    FoundingView {
+fn view(me: u8, expect: usize, peers: &[u8]) -> BootstrapView {
+    BootstrapView {
         me: founder(me),
         expect,
         promise: None,
@@ -176,25 +176,23 @@ fn promises_are_exclusive() {
     let promise = genesis(7, &[1, 2, 3]);
     let two = (&founder(2), 3);
     assert_eq!(
-        answer_promise(&ClusterStanding::Alone, two, None, &promise),
+        answer_promise(&BootstrapState::Alone, two, None, &promise),
         Ok(PromiseWrite::Genesis)
     );
-    let held = ClusterStanding::Promised(promise.clone());
+    let held = BootstrapState::Promised(promise.clone());
     assert_eq!(answer_promise(&held, two, None, &promise), Ok(PromiseWrite::Nothing));
-    let reason = |answer: Result<PromiseWrite, PromiseRefusal>| answer.expect_err("refused").reason;
+    let reason =
+        |answer: Result<PromiseWrite, PromiseRejection>| answer.expect_err("refused").reason;
     let other = genesis(8, &[1, 2, 3]);
     assert_eq!(reason(answer_promise(&held, two, None, &other)), RefusalReason::OtherPromise);
     assert_eq!(reason(answer_adopt(&held, &other)), RefusalReason::OtherPromise);
-    assert_eq!(
-        reason(answer_adopt(&ClusterStanding::Alone, &promise)),
-        RefusalReason::OtherPromise
-    );
+    assert_eq!(reason(answer_adopt(&BootstrapState::Alone, &promise)), RefusalReason::OtherPromise);
     assert_eq!(answer_adopt(&held, &promise), Ok(PromiseWrite::Genesis));
-    let member = ClusterStanding::Member(promise.cluster());
+    let member = BootstrapState::Member(promise.cluster());
     assert_eq!(answer_adopt(&member, &promise), Ok(PromiseWrite::Nothing));
     let bootstrapped = RefusalReason::AlreadyBootstrapped;
     assert_eq!(reason(answer_promise(&member, two, None, &other)), bootstrapped);
-    let alone = &ClusterStanding::Alone;
+    let alone = &BootstrapState::Alone;
     let unknown_peer = (&founder(5), 3);
     assert_eq!(
         reason(answer_promise(alone, unknown_peer, None, &promise)),
@@ -222,10 +220,10 @@ enum Message {
 /// A simulated node. Its standing is durable; the rest is lost in a crash.
 struct Node {
     founder: Founder,
-    standing: ClusterStanding,
+    standing: BootstrapState,
     seen: Option<ClusterId>,
     pending_join: Option<ClusterId>,
-    round: Option<(ClusterStanding, BTreeMap<usize, PeerView>)>,
+    round: Option<(BootstrapState, BTreeMap<usize, PeerView>)>,
     driving: Option<(u64, GenesisPromise, BTreeSet<StoreId>)>,
 }
 
@@ -247,7 +245,7 @@ impl World {
         let expect = random.random_range(1..=usize::from(count));
         let node = |number| Node {
             founder: founder(number),
-            standing: ClusterStanding::Alone,
+            standing: BootstrapState::Alone,
             seen: None,
             pending_join: None,
             round: None,
@@ -279,7 +277,7 @@ impl World {
         }
         let other = &self.nodes[j];
         let cluster = match other.standing {
-            ClusterStanding::Member(cluster) => Some(cluster),
+            BootstrapState::Member(cluster) => Some(cluster),
             _ => None,
         };
         let answer = PeerView {
@@ -300,11 +298,11 @@ impl World {
             return;
         }
         let Some((held, answers)) = self.nodes[i].round.take() else { return };
-        let is_member = matches!(held, ClusterStanding::Member(_));
+        let is_member = matches!(held, BootstrapState::Member(_));
         if is_member || self.nodes[i].standing != held {
             return;
         }
-        let view = FoundingView {
+        let view = BootstrapView {
             me: self.nodes[i].founder.clone(),
             expect: self.expect,
             promise: held.promise().cloned(),
@@ -323,7 +321,7 @@ impl World {
             }
             Step::Complete => self.adopt(i, &held.promise().expect("held").clone()),
             Step::Release => {
-                self.nodes[i].standing = ClusterStanding::Alone;
+                self.nodes[i].standing = BootstrapState::Alone;
                 self.released += 1;
             }
             Step::Drive => self.drive(i, held.promise().expect("held").clone()),
@@ -333,7 +331,7 @@ impl World {
                 self.random.fill(&mut id[..8]);
                 id[8..].copy_from_slice(&self.counter.to_be_bytes());
                 let promise = GenesisPromise::new(ClusterId(id), "d".to_owned(), 1, founders);
-                self.nodes[i].standing = ClusterStanding::Promised(promise.expect("valid"));
+                self.nodes[i].standing = BootstrapState::Promised(promise.expect("valid"));
             }
             Step::Wait(_) | Step::Abandon => {}
             Step::Disagreement(..) => panic!("two clusters"),
@@ -378,7 +376,7 @@ impl World {
 
     fn adopt(&mut self, i: usize, promise: &GenesisPromise) {
         if answer_adopt(&self.nodes[i].standing, promise) == Ok(PromiseWrite::Genesis) {
-            self.nodes[i].standing = ClusterStanding::Member(promise.cluster());
+            self.nodes[i].standing = BootstrapState::Member(promise.cluster());
         }
     }
 
@@ -391,7 +389,7 @@ impl World {
                     return;
                 };
                 if write == PromiseWrite::Genesis {
-                    node.standing = ClusterStanding::Promised(promise);
+                    node.standing = BootstrapState::Promised(promise);
                 }
                 let by = node.founder.store;
                 self.messages.push((from, Message::Promised { drive, by }));
@@ -411,9 +409,9 @@ impl World {
     fn finish_join(&mut self, i: usize) {
         let node = &mut self.nodes[i];
         if let Some(cluster) = node.pending_join.take()
-            && node.standing == ClusterStanding::Alone
+            && node.standing == BootstrapState::Alone
         {
-            node.standing = ClusterStanding::Member(cluster);
+            node.standing = BootstrapState::Member(cluster);
         }
     }
 
@@ -476,7 +474,7 @@ impl World {
 
     fn clusters(&self) -> BTreeSet<ClusterId> {
         let member = |node: &Node| match node.standing {
-            ClusterStanding::Member(cluster) => Some(cluster),
+            BootstrapState::Member(cluster) => Some(cluster),
             _ => None,
         };
         self.nodes.iter().filter_map(member).collect()
@@ -499,7 +497,7 @@ fn bootstrap_creates_exactly_one_cluster_under_any_schedule() {
             world.calm();
         }
         assert_eq!(world.clusters().len(), 1, "seed {seed}");
-        let is_member = |node: &Node| matches!(node.standing, ClusterStanding::Member(_));
+        let is_member = |node: &Node| matches!(node.standing, BootstrapState::Member(_));
         assert!(world.nodes.iter().all(is_member), "seed {seed}: a node is left alone");
     }
     // The schedules are useful only if they reach the interesting states.

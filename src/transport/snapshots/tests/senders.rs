@@ -68,19 +68,19 @@ pub(super) async fn serve<S: Snapshots>(service: SnapshotsServer<S>) -> String {
 }
 
 /// Forwards connections to a server, and breaks the first one after a number of bytes from it.
-pub(super) struct BreakingWire {
+pub(super) struct BreakingProxy {
     pub(super) address: String,
     pub(super) connections: Arc<AtomicU64>,
     /// Bytes received over later connections.
     pub(super) later_bytes: Arc<AtomicU64>,
 }
 
-impl BreakingWire {
-    pub(super) async fn to(server: String, breaks_after_bytes: u64) -> BreakingWire {
+impl BreakingProxy {
+    pub(super) async fn to(server: String, breaks_after_bytes: u64) -> BreakingProxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
         let (connections, later_bytes) = (Arc::<AtomicU64>::default(), Arc::<AtomicU64>::default());
-        let wire = BreakingWire {
+        let wire = BreakingProxy {
             address,
             connections: connections.clone(),
             later_bytes: later_bytes.clone(),

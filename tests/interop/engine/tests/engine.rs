@@ -87,7 +87,7 @@ async fn commits_all_or_nothing(backend: &LedgerBackend) {
 }
 
 /// Expired entities are invisible to readers, but available for a minute on request.
-async fn shows_what_has_expired_to_those_who_ask(backend: &LedgerBackend) {
+async fn expired_entities_are_listed_on_request(backend: &LedgerBackend) {
     let time_to_live = Duration::from_secs(2);
     backend.set_with_ttl(b"short".to_vec(), b"ghost".to_vec(), time_to_live).await.unwrap();
     assert_eq!(backend.get(b"short").await.unwrap().unwrap(), &b"ghost"[..]);
@@ -122,6 +122,6 @@ async fn published_backend_works_unmodified() {
         backend.health_check(HealthProbe::Readiness).await.unwrap();
         keeps_bytes_in_order(&backend).await;
         commits_all_or_nothing(&backend).await;
-        shows_what_has_expired_to_those_who_ask(&backend).await;
+        expired_entities_are_listed_on_request(&backend).await;
     }
 }

@@ -64,7 +64,7 @@ fn refusal<T: std::fmt::Debug>(outcome: Result<T, SdkError>) -> (String, String)
 }
 
 /// The newer client can read and rename what the older client created.
-async fn an_older_namespace_is_an_organization(cluster: &Cluster) {
+async fn older_namespace_appears_as_organization(cluster: &Cluster) {
     let client = newest(cluster, 1, None).await;
     let ids = older(cluster, &["create", "older"]);
     let [organization, vault] = &ids[..] else { panic!("{ids:?}") };
@@ -84,7 +84,7 @@ async fn an_older_namespace_is_an_organization(cluster: &Cluster) {
 }
 
 /// Creates an organization and a vault with the newer client, and shares them with the older one.
-async fn an_organization_is_an_older_namespace(cluster: &Cluster) {
+async fn organization_appears_as_older_namespace(cluster: &Cluster) {
     let client = newest(cluster, 2, None).await;
     let made = client.create_organization("may", Region::GLOBAL, CALLER, OrganizationTier::Free);
     let organization = made.await.unwrap().slug;
@@ -137,7 +137,7 @@ async fn an_organization_is_an_older_namespace(cluster: &Cluster) {
     assert!(!older(cluster, &["names"]).contains(&"may".to_owned()));
 }
 
-async fn what_is_not_served_says_so(cluster: &Cluster) {
+async fn unsupported_calls_give_a_reason(cluster: &Cluster) {
     let client = newest(cluster, 0, None).await;
     let (code, message) = refusal(client.get_user(CALLER).await);
     assert!(code == "Unimplemented" && message.contains("entities"), "{code}: {message}");
@@ -148,7 +148,7 @@ async fn what_is_not_served_says_so(cluster: &Cluster) {
 }
 
 /// A client with a region connects to the leader that `ResolveRegionLeader` returns.
-async fn a_region_has_a_leader(cluster: &Cluster) {
+async fn region_leader_is_resolved(cluster: &Cluster) {
     for node in 0..3 {
         let client = newest(cluster, node, Some(Region::GLOBAL)).await;
         let (listed, _) = client.list_organizations(CALLER, 10, None).await.unwrap();
@@ -159,8 +159,8 @@ async fn a_region_has_a_leader(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn sdk_generations_share_a_cluster() {
     let cluster = Cluster::start(&server_program(), 3, &[]).await;
-    an_older_namespace_is_an_organization(&cluster).await;
-    an_organization_is_an_older_namespace(&cluster).await;
-    what_is_not_served_says_so(&cluster).await;
-    a_region_has_a_leader(&cluster).await;
+    older_namespace_appears_as_organization(&cluster).await;
+    organization_appears_as_older_namespace(&cluster).await;
+    unsupported_calls_give_a_reason(&cluster).await;
+    region_leader_is_resolved(&cluster).await;
 }

@@ -115,8 +115,10 @@ async fn watch_survives_leader_kill_and_node_restart() {
     let mut next = 1;
     let mut see = async |until: u64| {
         while next <= until {
-            let block = tokio::time::timeout(WAIT_MAX, watch.next()).await.expect("the watch timed out");
-            let block = block.expect("the stream ended early").expect("the watch reconnects automatically");
+            let block =
+                tokio::time::timeout(WAIT_MAX, watch.next()).await.expect("the watch timed out");
+            let block =
+                block.expect("the stream ended early").expect("the watch reconnects automatically");
             assert_eq!((block.namespace_id, block.height), (place.0, next));
             next += 1;
         }

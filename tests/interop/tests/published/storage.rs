@@ -68,7 +68,7 @@ async fn keys_may_be_any_bytes(backend: &LedgerBackend) {
     assert!(matches!(backend.get(b"").await, Err(StorageError::Serialization { .. })));
 }
 
-async fn a_transaction_is_all_or_nothing(backend: &LedgerBackend) {
+async fn transaction_is_atomic(backend: &LedgerBackend) {
     let before = block(backend).await;
     let mut transaction = backend.transaction().await.unwrap();
     for number in 0..100_u8 {
@@ -97,7 +97,7 @@ async fn backend_supports_binary_keys_ranges_transactions_and_ttl() {
         let backend = backend(&world, node, CHOSEN + node as i64).await;
         backend.health_check().await.unwrap();
         keys_may_be_any_bytes(&backend).await;
-        a_transaction_is_all_or_nothing(&backend).await;
+        transaction_is_atomic(&backend).await;
         backend.set_with_ttl(b"lives".to_vec(), vec![1], 3_600).await.unwrap();
         backend.set_with_ttl(b"ends".to_vec(), vec![1], 0).await.unwrap();
         assert_eq!(backend.get(b"lives").await.unwrap().unwrap(), &[1][..]);

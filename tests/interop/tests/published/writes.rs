@@ -63,7 +63,7 @@ async fn all_four_conditions_hold_or_fail(vault: &Vault) {
     }
 }
 
-async fn a_batch_is_one_transaction_in_order(vault: &Vault) {
+async fn batch_is_one_ordered_transaction(vault: &Vault) {
     let batches = vec![
         vec![set("batch/a", "1"), set("batch/b", "1")],
         vec![set("batch/a", "2"), Operation::delete_entity("batch/b")],
@@ -140,7 +140,7 @@ async fn relationships_are_listed_by_any_part(vault: &Vault, number: i64) {
     assert_eq!(by_subject, both);
 }
 
-async fn an_entity_past_its_time_is_absent(vault: &Vault) {
+async fn expired_entity_is_absent(vault: &Vault) {
     let expiring = |key: &str, at| Operation::set_entity_with_expiry(key, b"x".to_vec(), at);
     let operations = vec![expiring("expiry/past", 1), expiring("expiry/far", 1 << 40)];
     vault.write(operations).await.unwrap();
@@ -158,11 +158,11 @@ async fn writes_conditions_and_reads_follow_sdk_semantics() {
         let number = world.vault(&client).await;
         let vault = Vault { client, namespace: world.namespace, vault: Some(number) };
         all_four_conditions_hold_or_fail(&vault).await;
-        a_batch_is_one_transaction_in_order(&vault).await;
+        batch_is_one_ordered_transaction(&vault).await;
         sequences_rise_by_one_per_client(&vault).await;
         batch_reads_keep_the_order_of_their_keys(&vault).await;
         relationships_are_listed_by_any_part(&vault, number).await;
-        an_entity_past_its_time_is_absent(&vault).await;
+        expired_entity_is_absent(&vault).await;
     }
     // Without a vault, a write goes to the namespace's own entities.
     let client = world.client(0, "owner").await;

@@ -9,7 +9,7 @@ use crate::command::{CommandKind, WriteResult, check_entry_data};
 use crate::effects::CommittedEntries;
 use crate::entry::{EntryBuilder, EntryKind, FEATURE_LEVEL, LogEntry};
 use crate::rows::{
-    ClientRow, OwnedRow, OwnedState, SequenceContract, VaultRow, owned_row_key, session_client_key,
+    ClientRow, DedupMode, OwnedRow, OwnedState, VaultRow, owned_row_key, session_client_key,
     session_key, shard_row_key, vault_row_key,
 };
 use crate::view::{Family, RowWrite, StateView as _};
@@ -111,7 +111,7 @@ fn vault_that_survives_shard_rebuild_reenters_ownership_table() {
 #[test]
 fn write_of_client_at_the_highest_sequence_is_rejected() {
     let mut machine = Machine::new();
-    let row = ClientRow { last_sequence: u64::MAX - 1, contract: SequenceContract::Keyed };
+    let row = ClientRow { last_sequence: u64::MAX - 1, contract: DedupMode::Keyed };
     let (family, key) = (Family::Sessions, session_client_key(vault(), "client"));
     machine.rows.write([RowWrite { family, key, value: Some(row.encode()) }]);
     assert_eq!(committed(machine.write(&keyed(1, &[set("a", "1")]))).sequence, u64::MAX);

@@ -311,7 +311,11 @@ fn unassigned_owner_epochs_are_rejected() {
     assert_eq!(node.command(OTHER, adopt(3, None)), unknown, "it never had the vault");
     assert_eq!(node.write(OTHER, 1, &write(&[set("a", "1")])), unknown);
     assert_eq!(node.command(SHARD, release(2)), wrong_shard(1));
-    assert_eq!(node.command(SHARD, adopt(2, None)), wrong_shard(1), "epoch 2 belongs to the next owner");
+    assert_eq!(
+        node.command(SHARD, adopt(2, None)),
+        wrong_shard(1),
+        "epoch 2 belongs to the next owner"
+    );
     node.command(SHARD, release(1));
     assert_eq!(node.command(SHARD, adopt(4, None)), wrong_shard(2));
     node.command(SHARD, adopt(3, None));
@@ -325,7 +329,8 @@ fn adoption_without_released_state_stops_replica_without_changes() {
     let row = node.machine.vault_row(vault());
     let tip = ReleasedTip { height: row.height, block_hash: row.block_hash };
     let entry = node.entry(OTHER, &[adopt(2, Some(tip))]);
-    let fault = node.batch(std::slice::from_ref(&entry)).expect_err("the vault is not released locally");
+    let fault =
+        node.batch(std::slice::from_ref(&entry)).expect_err("the vault is not released locally");
     assert!(matches!(fault, ApplyFault::Read(_)), "{fault:?}");
     node.machine.restart();
     assert_eq!(node.machine.vault_row(vault()), row);

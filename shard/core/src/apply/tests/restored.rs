@@ -12,7 +12,7 @@ use crate::apply::ApplyConfig;
 use crate::command::adopt_vault::AdoptVault;
 use crate::command::finish_restore::FinishRestore;
 use crate::command::restore_blocks::RestoreBlocks;
-use crate::command::{BlockRule, CommandKind, CommandResult, RestoreProgress, RestoreRefusal};
+use crate::command::{BlockRule, CommandKind, CommandResult, RestoreProgress, RestoreRejection};
 use crate::entry::Command;
 use crate::rows::{SessionsRow, VaultStatus, decode_sessions_row};
 use crate::view::Family;
@@ -53,14 +53,14 @@ fn finish(last: &SavedBlock) -> Vec<u8> {
 }
 
 #[track_caller]
-fn restored(machine: &mut Machine, command: Vec<u8>) -> Result<RestoreProgress, RestoreRefusal> {
+fn restored(machine: &mut Machine, command: Vec<u8>) -> Result<RestoreProgress, RestoreRejection> {
     match machine.commands(&[command]).remove(0) {
         CommandResult::Restored(result) => result,
         other => panic!("not a restore result: {other:?}"),
     }
 }
 
-fn reached(blocks: usize, is_finished: bool) -> Result<RestoreProgress, RestoreRefusal> {
+fn reached(blocks: usize, is_finished: bool) -> Result<RestoreProgress, RestoreRejection> {
     Ok(RestoreProgress { blocks: blocks as u64, is_finished })
 }
 
@@ -147,15 +147,15 @@ fn restored_vault_continues_from_end_of_snapshot() {
 #[test]
 fn restore_with_wrong_block_keeps_vault_unavailable() {
     let blocks = saved(&original());
-    let other = |height| Err(RestoreRefusal::OtherChain { height });
+    let other = |height| Err(RestoreRejection::OtherChain { height });
     let mut machine = elsewhere(ApplyConfig::default());
-    let gap = Err(RestoreRefusal::Gap { height: 1, next: 0 });
+    let gap = Err(RestoreRejection::Gap { height: 1, next: 0 });
     assert_eq!(restored(&mut machine, restore(&blocks[1..])), gap);
     let mut genesis = blocks[0].clone();
     genesis.header.state_keys += 1;
     assert_eq!(restored(&mut machine, restore(&[genesis])), other(0));
     assert_eq!(restored(&mut machine, restore(&blocks[..2])), reached(2, false));
-    let gap = Err(RestoreRefusal::Gap { height: 3, next: 2 });
+    let gap = Err(RestoreRejection::Gap { height: 3, next: 2 });
     assert_eq!(restored(&mut machine, restore(&blocks[3..])), gap);
     let mut changed = blocks[1].clone();
     changed.header.index += 1;
@@ -176,7 +176,7 @@ fn restore_with_wrong_block_keeps_vault_unavailable() {
     };
     *value = b"forged".to_vec();
     forged.header.tx_root = tx_leaf(&transaction.encode());
-    let refused = Err(RestoreRefusal::NotReproduced { height: 2 });
+    let refused = Err(RestoreRejection::NotReproduced { height: 2 });
     assert_eq!(restored(&mut machine, restore(&[forged.clone()])), refused);
     assert_eq!(restored(&mut machine, finish(&forged)), other(2));
     assert_eq!(restored(&mut machine, restore(&blocks)), other(2), "it stays closed");
@@ -184,10 +184,10 @@ fn restore_with_wrong_block_keeps_vault_unavailable() {
     machine.check(vault());
     let mut in_use = Machine::new();
     in_use.commit(&[set("a", "1")]);
-    assert_eq!(restored(&mut in_use, finish(&blocks[0])), Err(RestoreRefusal::NotRestoring));
+    assert_eq!(restored(&mut in_use, finish(&blocks[0])), Err(RestoreRejection::NotRestoring));
     let mut next = saved(&in_use).pop().unwrap();
     (next.header.height, next.header.previous_hash) = (2, next.header.block_hash());
-    assert_eq!(restored(&mut in_use, restore(&[next])), Err(RestoreRefusal::NotRestoring));
+    assert_eq!(restored(&mut in_use, restore(&[next])), Err(RestoreRejection::NotRestoring));
 }
 
 /// Restores a chain whose last block is changed, with matching transaction hashes. Returns the rule that it breaks.
@@ -204,7 +204,7 @@ fn broken_rule(chain: &[SavedBlock], change: impl FnOnce(&mut SavedBlock)) -> Op
     };
     let (_, before) = send(earlier);
     match send(std::slice::from_ref(&last)) {
-        (Err(RestoreRefusal::InvalidBlock { rule, .. }), after) => {
+        (Err(RestoreRejection::InvalidBlock { rule, .. }), after) => {
             assert_eq!(after, before, "a rejected block leaves nothing behind");
             Some(rule)
         }
@@ -303,7 +303,7 @@ fn recovery_does_not_take_the_height_of_a_write_in_its_entry() {
     let in_epoch = |bytes: Vec<u8>| {
         Command { owner_epoch: epoch, ..Command::decode(&bytes).unwrap() }.encode()
     };
-    let refused = Err(RestoreRefusal::OtherChain { height: 0 });
+    let refused = Err(RestoreRejection::OtherChain { height: 0 });
     for (first, finished) in
         [(set("a", "1"), refused), (set_if("a", "1", Condition::MustExist), reached(2, true))]
     {

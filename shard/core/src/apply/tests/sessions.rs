@@ -5,7 +5,7 @@ use ledger_types::{Condition, Outcome, TxId};
 use super::harness::*;
 use crate::apply::ApplyConfig;
 use crate::command::{CommittedWrite, WriteCommand, WriteResult};
-use crate::rows::SequenceContract;
+use crate::rows::DedupMode;
 use crate::view::Family;
 
 #[test]
@@ -93,12 +93,12 @@ fn client_has_one_counter_and_cannot_mix_dedup_modes() {
     for (key, sequence) in [(1, 1), (2, 2)] {
         assert_eq!(committed(machine.write(&keyed(key, &operations))).sequence, sequence);
     }
-    let contract = SequenceContract::Keyed;
+    let contract = DedupMode::Keyed;
     let mixed = WriteResult::ContractMixed { contract, last: 2 };
     assert_eq!(machine.write(&numbered(3, &operations)), mixed);
     let other = |write: WriteCommand| WriteCommand { client: "other".to_owned(), ..write };
     assert_eq!(committed(machine.write(&other(numbered(1, &operations)))).sequence, 1);
-    let contract = SequenceContract::Counted;
+    let contract = DedupMode::Counted;
     let mixed = WriteResult::ContractMixed { contract, last: 1 };
     assert_eq!(machine.write(&other(keyed(1, &operations))), mixed);
     let third = committed(machine.write(&keyed(3, &operations)));

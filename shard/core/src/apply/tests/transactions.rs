@@ -111,7 +111,11 @@ fn failed_condition_rolls_back_only_its_transaction() {
         panic!("the condition does not hold");
     };
     assert_eq!((failure.operation, failure.failed), (5, FailedCondition::VersionMismatch));
-    assert_eq!(failure.current_version, Some(2), "reports the version that the transaction itself set");
+    assert_eq!(
+        failure.current_version,
+        Some(2),
+        "reports the version that the transaction itself set"
+    );
     for family in [Family::Latest, Family::History] {
         assert!(machine.rows.family(family).eq(before.family(family)));
     }

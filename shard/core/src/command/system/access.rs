@@ -4,13 +4,13 @@
 
 use ledger_proof::encoding::{DecodeError, Field as _, Reader, Writer};
 use ledger_proof::system_entity::{
-    CLOSED_KEY, ClosedEntity, GRANT_PREFIX, GrantEntity, SystemEntity as _, grant_key,
+    AUTH_ENABLED_KEY, AuthEnabledEntity, GRANT_PREFIX, GrantEntity, SystemEntity as _, grant_key,
 };
 use ledger_types::access::{AccessScope, IDENTITY_BYTES_MAX, Permission, is_identity};
 
 use super::draft::Draft;
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand};
-use super::result::{SystemFault, SystemRefusal, SystemResult, refuse_if};
+use super::result::{SystemFault, SystemRejection, SystemResult, reject_if};
 use crate::entry::ELASTIC_LEVEL;
 
 /// Maximum number of grants in a cluster. Every node keeps all of them in memory.
@@ -48,7 +48,7 @@ impl MetadataCommand for SetGrant {
         let key = grant_key(&self.grant.identity, self.grant.scope);
         let is_new = draft.get_bytes(&key)?.is_none();
         if is_new && draft.list::<GrantEntity>(GRANT_PREFIX)?.len() as u64 >= GRANTS_MAX {
-            return Err(SystemRefusal::TooManyGrants { max: GRANTS_MAX }.into());
+            return Err(SystemRejection::TooManyGrants { max: GRANTS_MAX }.into());
         }
         draft.put(key, &self.grant);
         unless_locked_out(draft)
@@ -57,8 +57,8 @@ impl MetadataCommand for SetGrant {
 
 /// Returns the result of a grant change, or rejects it if no administrator would remain.
 fn unless_locked_out(draft: &Draft<'_>) -> Answer {
-    let is_closed = draft.get::<ClosedEntity>(CLOSED_KEY)?.is_some();
-    refuse_if(is_closed && !has_admin(draft)?, SystemRefusal::NoAdmin)?;
+    let is_closed = draft.get::<AuthEnabledEntity>(AUTH_ENABLED_KEY)?.is_some();
+    reject_if(is_closed && !has_admin(draft)?, SystemRejection::NoAdmin)?;
     Ok(SystemResult::GrantsChanged)
 }
 
@@ -102,7 +102,7 @@ impl MetadataCommand for RemoveGrant {
 
     fn plan(&self, draft: &mut Draft<'_>) -> Answer {
         let key = grant_key(&self.identity, self.scope);
-        refuse_if(draft.get_bytes(&key)?.is_none(), SystemRefusal::NoGrant)?;
+        reject_if(draft.get_bytes(&key)?.is_none(), SystemRejection::NoGrant)?;
         draft.delete(key);
         unless_locked_out(draft)
     }
@@ -129,14 +129,14 @@ impl MetadataCommand for SetAccessMode {
     }
 
     fn plan(&self, draft: &mut Draft<'_>) -> Answer {
-        let was_closed = draft.get::<ClosedEntity>(CLOSED_KEY)?.is_some();
+        let was_closed = draft.get::<AuthEnabledEntity>(AUTH_ENABLED_KEY)?.is_some();
         match self.is_closed {
-            true if !has_admin(draft)? => return Err(SystemRefusal::NoAdmin.into()),
+            true if !has_admin(draft)? => return Err(SystemRejection::NoAdmin.into()),
             true if !was_closed => {
                 let closed_at_ns = draft.time_ns;
-                draft.put(CLOSED_KEY.to_owned(), &ClosedEntity { closed_at_ns });
+                draft.put(AUTH_ENABLED_KEY.to_owned(), &AuthEnabledEntity { closed_at_ns });
             }
-            false if was_closed => draft.delete(CLOSED_KEY.to_owned()),
+            false if was_closed => draft.delete(AUTH_ENABLED_KEY.to_owned()),
             _ => {}
         }
         Ok(SystemResult::AccessModeSet { is_closed: self.is_closed })

@@ -25,7 +25,7 @@ use super::entity::{
 };
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
 use super::nodes::RegisterNode;
-use super::result::{SystemRefusal, SystemResult};
+use super::result::{SystemRejection, SystemResult};
 use super::shards::check_replication_factor;
 use super::trust_bundles::{BUNDLE_LIFE_SECONDS, NS_PER_SECOND};
 
@@ -130,7 +130,7 @@ impl MetadataCommand for BootstrapCluster {
 
     fn plan(&self, draft: &mut Draft<'_>) -> Answer {
         if let Some(ClusterEntity { id, .. }) = draft.get(CLUSTER_KEY)? {
-            return Err(SystemRefusal::AlreadyBootstrapped { cluster: id }.into());
+            return Err(SystemRejection::AlreadyBootstrapped { cluster: id }.into());
         }
         let cluster = ClusterEntity {
             id: self.cluster,

@@ -19,7 +19,7 @@ use super::entity::{
     FIRST_BUNDLE, SHARD_BY_LOAD_PREFIX, ShardByLoadEntity, ShardVaultsEntity, closing_key,
     shard_by_load_key, shard_vaults_key, vault_sequence,
 };
-use super::result::{PlanError, SystemFault, SystemRefusal, increment, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRejection, increment, reject_if};
 use crate::entry::ELASTIC_LEVEL;
 
 /// Maximum number of candidate shards for a new vault, which bounds the rows read to place it.
@@ -156,23 +156,23 @@ impl<'a> Draft<'a> {
 
     /// Returns a node, or rejects the command if it is unknown.
     pub(super) fn node(&self, node: NodeId) -> Result<NodeEntity, PlanError> {
-        Ok(self.get(&node_key(node))?.ok_or(SystemRefusal::UnknownNode { node })?)
+        Ok(self.get(&node_key(node))?.ok_or(SystemRejection::UnknownNode { node })?)
     }
 
     /// Returns a shard, or rejects the command if it is unknown.
     pub(super) fn shard(&self, shard: ShardId) -> Result<ShardEntity, PlanError> {
-        Ok(self.get(&shard_key(shard))?.ok_or(SystemRefusal::NoSuchShard { shard })?)
+        Ok(self.get(&shard_key(shard))?.ok_or(SystemRejection::NoSuchShard { shard })?)
     }
 
     /// Returns a vault, or rejects the command if it is unknown.
     pub(super) fn vault(&self, vault: VaultRef) -> Result<VaultEntity, PlanError> {
-        Ok(self.get(&vault_key(vault))?.ok_or(SystemRefusal::UnknownVault { vault })?)
+        Ok(self.get(&vault_key(vault))?.ok_or(SystemRejection::UnknownVault { vault })?)
     }
 
     /// Returns a namespace, or rejects the command if it is unknown.
     pub(super) fn namespace(&self, namespace: NamespaceId) -> Result<NamespaceEntity, PlanError> {
         let entity = self.get(&namespace_key(namespace))?;
-        Ok(entity.ok_or(SystemRefusal::UnknownNamespace { namespace })?)
+        Ok(entity.ok_or(SystemRejection::UnknownNamespace { namespace })?)
     }
 
     /// Returns a namespace, or rejects the command if it is unknown or deleted.
@@ -182,7 +182,7 @@ impl<'a> Draft<'a> {
     ) -> Result<NamespaceEntity, PlanError> {
         let entity = self.namespace(namespace)?;
         let is_deleted = entity.state != NamespaceState::Active;
-        refuse_if(is_deleted, SystemRefusal::NamespaceDeleted { namespace })?;
+        reject_if(is_deleted, SystemRejection::NamespaceDeleted { namespace })?;
         Ok(entity)
     }
 
@@ -228,7 +228,10 @@ impl<'a> Draft<'a> {
         fits: impl Fn(&VaultEntity) -> bool,
     ) -> Result<VaultSearch, SystemFault> {
         let is_vault = |key: &String| key.starts_with(VAULT_PREFIX);
-        assert!(!self.changes.keys().any(is_vault), "vaults must be searched before they are changed");
+        assert!(
+            !self.changes.keys().any(is_vault),
+            "vaults must be searched before they are changed"
+        );
         let (mut count, mut search) = (0_usize, Ok(VaultSearch::Ended));
         let after = after.map_or_else(|| VAULT_PREFIX.to_owned(), vault_key);
         self.view.scan_after(VAULT_PREFIX, &after, &mut |key, value| {
@@ -255,7 +258,10 @@ impl<'a> Draft<'a> {
         prefix: &str,
         mut visit: impl FnMut(E) -> bool,
     ) -> Result<(), SystemFault> {
-        assert!(!self.changes.keys().any(|key| key.starts_with(prefix)), "entities must be scanned before they are changed");
+        assert!(
+            !self.changes.keys().any(|key| key.starts_with(prefix)),
+            "entities must be scanned before they are changed"
+        );
         let mut ended = Ok(true);
         self.view.scan(prefix, &mut |key, value| {
             ended = decode::<E>(key, value).map(&mut visit);

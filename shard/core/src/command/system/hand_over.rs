@@ -15,7 +15,7 @@ use ledger_types::{OwnerEpoch, ShardId, VaultRef};
 use super::draft::Draft;
 use super::entity::closing_key;
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range, read_list};
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increment, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 use super::shards::{nodes_of, settled_shard};
 use crate::command::adopt_vault::ReleasedTip;
 use crate::entry::ELASTIC_LEVEL;
@@ -177,15 +177,15 @@ impl Draft<'_> {
 
     /// Rejects the command if the shard takes part in a transfer.
     pub(super) fn check_no_hand_over(&self, shard: ShardId) -> Result<(), PlanError> {
-        refuse_if(self.is_handing_over(shard)?, SystemRefusal::ShardHandsOver { shard })
+        reject_if(self.is_handing_over(shard)?, SystemRejection::ShardTransferInProgress { shard })
     }
 
     /// Rejects the command if the vault is being transferred.
-    pub(super) fn check_stays(&self, vault: VaultRef) -> Result<(), PlanError> {
+    pub(super) fn check_not_moving(&self, vault: VaultRef) -> Result<(), PlanError> {
         let is_moving =
             |one: &HandOverEntity| one.vaults.iter().any(|moving| moving.vault == vault);
         let is_moving = self.hand_overs()?.iter().any(is_moving);
-        refuse_if(is_moving, SystemRefusal::VaultMoving { vault })
+        reject_if(is_moving, SystemRejection::VaultMoving { vault })
     }
 }
 
@@ -230,7 +230,7 @@ impl MetadataCommand for BeginHandOver {
         if let Some(known) = draft.get::<HandOverEntity>(&hand_over_key(source))? {
             let is_this = known.target == target
                 && known.vaults.iter().map(|moving| moving.vault).eq(self.vaults.iter().copied());
-            refuse_if(!is_this, SystemRefusal::ShardHandsOver { shard: source })?;
+            reject_if(!is_this, SystemRejection::ShardTransferInProgress { shard: source })?;
             return Ok(SystemResult::HandOverBegun { id: known.id });
         }
         check_siblings(source, target, draft)?;
@@ -264,11 +264,11 @@ fn check_siblings(source: ShardId, target: ShardId, draft: &Draft<'_>) -> Result
         draft.check_no_hand_over(shard)?;
         // Until its recovery ends, a newly adopted vault would be counted as lost.
         let is_recovering = draft.get::<RecoveryEntity>(&recovery_key(shard))?.is_some();
-        refuse_if(is_recovering, SystemRefusal::ShardRecovers { shard })?;
+        reject_if(is_recovering, SystemRejection::ShardRecovers { shard })?;
         nodes.push(nodes_of(&entity));
     }
     let is_possible = source != target && nodes.first() == nodes.last();
-    refuse_if(!is_possible, SystemRefusal::NotSiblings { from: source, to: target })
+    reject_if(!is_possible, SystemRejection::NotSiblings { from: source, to: target })
 }
 
 /// Returns the vault's entry for the record, or rejects the command if the vault cannot be transferred.
@@ -278,10 +278,10 @@ pub(super) fn movable(
     draft: &Draft<'_>,
 ) -> Result<MovingVault, PlanError> {
     let VaultEntity { shard, state, owner_epoch, .. } = draft.vault(vault)?;
-    refuse_if(shard != source, SystemRefusal::VaultElsewhere { vault, shard })?;
+    reject_if(shard != source, SystemRejection::VaultElsewhere { vault, shard })?;
     match state {
-        VaultState::Creating => Err(SystemRefusal::VaultCreating { vault }.into()),
-        VaultState::Deleting => Err(SystemRefusal::VaultDeleting { vault }.into()),
+        VaultState::Creating => Err(SystemRejection::VaultCreating { vault }.into()),
+        VaultState::Deleting => Err(SystemRejection::VaultDeleting { vault }.into()),
         VaultState::Active | VaultState::Deleted => Ok(MovingVault { vault, owner_epoch }),
     }
 }
@@ -333,14 +333,14 @@ impl MetadataCommand for DecideHandOver {
         let DecideHandOver { source, id, ref released } = *self;
         let record = draft.get::<HandOverEntity>(&hand_over_key(source))?;
         let mut record =
-            record.filter(|record| record.id == id).ok_or(SystemRefusal::NoHandOver { id })?;
+            record.filter(|record| record.id == id).ok_or(SystemRejection::NoHandOver { id })?;
         if record.decision == HandOverDecision::Open {
             record.decision = match released {
                 None => HandOverDecision::Source,
                 Some(tips) if tips.len() == record.vaults.len() => {
                     HandOverDecision::Target(tips.clone())
                 }
-                Some(_) => return Err(SystemRefusal::NoHandOver { id }.into()),
+                Some(_) => return Err(SystemRejection::NoHandOver { id }.into()),
             };
             give(&record, draft)?;
         }
@@ -353,7 +353,7 @@ impl MetadataCommand for DecideHandOver {
 }
 
 /// Aborts every undecided transfer that involves one of these shards.
-pub(super) fn leave_all(
+pub(super) fn abort_undecided_transfers(
     shards: impl Fn(ShardId) -> bool,
     draft: &mut Draft<'_>,
 ) -> Result<(), SystemFault> {
@@ -409,7 +409,7 @@ impl MetadataCommand for EndHandOver {
         match record.map(|record| record.decision) {
             // Its vaults may be released already.
             Some(HandOverDecision::Open) => {
-                return Err(SystemRefusal::HandOverUndecided { id }.into());
+                return Err(SystemRejection::HandOverUndecided { id }.into());
             }
             Some(_) => draft.delete(key),
             None => {}

@@ -14,7 +14,7 @@ use super::entity::{
     DeletionEntity, FIRST_OWNER_EPOCH, NAMESPACE_SEQUENCE, PUBLIC_ID_MAX, namespace_deletion_key,
 };
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
-use super::result::{PlanError, SystemRefusal, SystemResult, increment, refuse_if};
+use super::result::{PlanError, SystemRejection, SystemResult, increment, reject_if};
 use super::vaults::{Retention, begin_deletion, place};
 use crate::entry::ELASTIC_LEVEL;
 
@@ -53,7 +53,7 @@ impl MetadataCommand for CreateNamespace {
         check_free(&self.name, draft)?;
         let id = loop {
             let id = NamespaceId(draft.draw(NAMESPACE_SEQUENCE)?);
-            refuse_if(id.0 > PUBLIC_ID_MAX, SystemRefusal::IdsExhausted)?;
+            reject_if(id.0 > PUBLIC_ID_MAX, SystemRejection::IdsExhausted)?;
             if draft.get::<NamespaceEntity>(&namespace_key(id))?.is_none() {
                 break id;
             }
@@ -65,7 +65,7 @@ impl MetadataCommand for CreateNamespace {
 /// Rejects the command if the name is in use.
 fn check_free(name: &str, draft: &Draft<'_>) -> Result<(), PlanError> {
     match draft.get::<NamespaceNameEntity>(&namespace_name_key(name))? {
-        Some(named) => Err(SystemRefusal::NamespaceNameTaken { namespace: named.id }.into()),
+        Some(named) => Err(SystemRejection::NamespaceNameTaken { namespace: named.id }.into()),
         None => Ok(()),
     }
 }
@@ -108,9 +108,9 @@ impl MetadataCommand for CreateNamespaceAs {
             return create(namespace, &self.name, None, draft);
         };
         if entity.state != NamespaceState::Active {
-            return Err(SystemRefusal::NamespaceDeleted { namespace }.into());
+            return Err(SystemRejection::NamespaceDeleted { namespace }.into());
         }
-        refuse_if(entity.name != self.name, SystemRefusal::NamespaceIdTaken { namespace })?;
+        reject_if(entity.name != self.name, SystemRejection::NamespaceIdTaken { namespace })?;
         let own: VaultEntity = draft.expect(&vault_key(VaultRef::new(namespace.0, 0)))?;
         let VaultEntity { shard, owner_epoch, .. } = own;
         Ok(SystemResult::NamespaceCreated { namespace, shard, owner_epoch })
@@ -182,10 +182,10 @@ impl MetadataCommand for DeleteNamespace {
         }
         let vault = VaultRef::new(namespace.0, 0);
         let own: VaultEntity = draft.expect(&vault_key(vault))?;
-        refuse_if(own.state == VaultState::Creating, SystemRefusal::VaultCreating { vault })?;
-        draft.check_stays(vault)?;
+        reject_if(own.state == VaultState::Creating, SystemRejection::VaultCreating { vault })?;
+        draft.check_not_moving(vault)?;
         let vaults = draft.live_vaults(namespace, LIVE_VAULTS_COUNTED_MAX)?;
-        refuse_if(vaults > 0, SystemRefusal::NamespaceNotEmpty { namespace, vaults })?;
+        reject_if(vaults > 0, SystemRejection::NamespaceNotEmpty { namespace, vaults })?;
         begin_deletion(&own, draft);
         let deletion = DeletionEntity { deleted_at_ns: time_ns };
         draft.put(namespace_deletion_key(namespace), &deletion);

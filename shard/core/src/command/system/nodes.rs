@@ -16,7 +16,7 @@ use ledger_types::{InvalidInput, NodeId, StoreId, check_name};
 use super::draft::Draft;
 use super::entity::{DecommissionEntity, NODE_SEQUENCE, decommission_key};
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range, read_list};
-use super::result::{PlanError, SystemRefusal, SystemResult, refuse_if};
+use super::result::{PlanError, SystemRejection, SystemResult, reject_if};
 use crate::entry::ELASTIC_LEVEL;
 
 /// Assigns an ID to a node, or updates the address of a registered one.
@@ -75,7 +75,7 @@ impl MetadataCommand for RegisterNode {
             return self.update(known, draft);
         }
         if let Some(other) = nodes.iter().find(|node| node.public_key == self.public_key) {
-            return Err(SystemRefusal::PublicKeyTaken { node: other.id }.into());
+            return Err(SystemRejection::PublicKeyTaken { node: other.id }.into());
         }
         self.check_majorities(&nodes, draft)?;
         for old in nodes.into_iter().filter(|node| self.replaces(node)) {
@@ -120,17 +120,17 @@ impl RegisterNode {
                 |set: &Vec<NodeId>| set.iter().filter(|id| is_there(**id)).count() <= set.len() / 2;
             let is_at_risk = is_member && shard.voter_sets().iter().any(loses);
             let (node, shard) = (old.id, shard.id);
-            refuse_if(is_at_risk, SystemRefusal::MajorityAtRisk { node, shard })?;
+            reject_if(is_at_risk, SystemRejection::MajorityAtRisk { node, shard })?;
         }
         Ok(())
     }
 
     fn update(&self, known: &NodeEntity, draft: &mut Draft<'_>) -> Answer {
         let node = known.id;
-        refuse_if(known.state == NodeState::Removed, SystemRefusal::NodeRemoved { node })?;
-        refuse_if(known.name != self.name, SystemRefusal::StoreTaken { node })?;
+        reject_if(known.state == NodeState::Removed, SystemRejection::NodeRemoved { node })?;
+        reject_if(known.name != self.name, SystemRejection::StoreTaken { node })?;
         let has_same_key = known.public_key == self.public_key;
-        refuse_if(!has_same_key, SystemRefusal::PublicKeyChanged { node })?;
+        reject_if(!has_same_key, SystemRejection::PublicKeyChanged { node })?;
         draft.put(node_key(node), &NodeEntity { state: known.state, ..self.entity(node) });
         Ok(SystemResult::NodeRegistered { node, created: false })
     }
@@ -203,7 +203,7 @@ impl MetadataCommand for SetNodeState {
         };
         for &node in &self.nodes {
             let entity = draft.node(node)?;
-            refuse_if(entity.state == NodeState::Removed, SystemRefusal::NodeRemoved { node })?;
+            reject_if(entity.state == NodeState::Removed, SystemRejection::NodeRemoved { node })?;
             draft.put(node_key(node), &NodeEntity { state, ..entity });
             let key = decommission_key(node);
             let before = draft.get::<DecommissionEntity>(&key)?;
@@ -216,7 +216,7 @@ impl MetadataCommand for SetNodeState {
             }
         }
         if draft.nodes()?.iter().all(|node| node.state != NodeState::Active) {
-            return Err(SystemRefusal::LastNode.into());
+            return Err(SystemRejection::LastNode.into());
         }
         Ok(SystemResult::NodeStateSet)
     }
@@ -244,11 +244,11 @@ impl MetadataCommand for RetireNode {
             return Ok(SystemResult::NodeRetired { node });
         }
         if draft.get::<DecommissionEntity>(&decommission_key(node))?.is_none() {
-            return Err(SystemRefusal::NodeStays { node }.into());
+            return Err(SystemRejection::NodeNotDecommissioning { node }.into());
         }
         let shards: Vec<ShardEntity> = draft.list("shard/")?;
         if let Some(shard) = shards.iter().find(|shard| shard.replica_on(node).is_some()) {
-            return Err(SystemRefusal::ReplicaExists { shard: shard.id, node }.into());
+            return Err(SystemRejection::ReplicaExists { shard: shard.id, node }.into());
         }
         draft.put(node_key(node), &NodeEntity { state: NodeState::Removed, ..entity });
         draft.delete(decommission_key(node));
@@ -296,7 +296,7 @@ impl MetadataCommand for RaiseFeatureLevel {
         let mut members = draft.nodes()?;
         members.retain(|node| node.state != NodeState::Removed);
         if let Some(node) = members.iter().find(|node| !self.known_by.contains(&node.id)) {
-            return Err(SystemRefusal::UnknownFeatureLevel { node: node.id, level }.into());
+            return Err(SystemRejection::UnknownFeatureLevel { node: node.id, level }.into());
         }
         draft.put(CLUSTER_KEY.to_owned(), &ClusterEntity { feature_level: level, ..cluster });
         Ok(SystemResult::FeatureLevelRaised { level })
@@ -324,7 +324,9 @@ pub(super) fn read_nodes(reader: &mut Reader<'_>) -> Result<BTreeSet<NodeId>, De
     let nodes = read_list(reader, field, limits, |reader| reader.u64("node").map(NodeId))?;
     match nodes.is_sorted_by(|one, next| one < next) {
         true => Ok(nodes.into_iter().collect()),
-        false => Err(DecodeError::Invalid { field: "node", rule: "must be in strictly ascending order" }),
+        false => {
+            Err(DecodeError::Invalid { field: "node", rule: "must be in strictly ascending order" })
+        }
     }
 }
 

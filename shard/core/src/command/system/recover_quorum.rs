@@ -15,16 +15,16 @@ use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 
 use super::draft::Draft;
 use super::entity::{DecommissionEntity, PendingEntity, decommission_key, pending_key};
-use super::hand_over::{leave_all, read_vaults, write_vaults};
+use super::hand_over::{abort_undecided_transfers, read_vaults, write_vaults};
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range, read_list};
 use super::nodes::{check_nodes, read_nodes, write_nodes};
 use super::replicas::{bury, check_epoch};
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increment, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 use super::trust_bundles::{NS_PER_SECOND, put_next_bundle};
 use crate::entry::ELASTIC_LEVEL;
 
 /// Maximum number of shards recovered by one command; enough for all shards of a large cluster.
-const KEEPERS_MAX: usize = 10_000;
+const SURVIVORS_MAX: usize = 10_000;
 const KEEPER_LEN: usize = 24;
 
 /// The surviving replica from which a shard is recovered.
@@ -56,13 +56,13 @@ impl MetadataCommand for RecoverQuorum {
 
     fn check(&self) -> Result<(), InvalidCommand> {
         check_nodes("nodes", &self.nodes)?;
-        check_range("shards", self.keepers.len() as u64, 0..=KEEPERS_MAX as u64)
+        check_range("shards", self.keepers.len() as u64, 0..=SURVIVORS_MAX as u64)
     }
 
     #[expect(clippy::expect_used, reason = "`check` runs first")]
     fn write(&self, out: &mut Writer<'_>) {
         write_nodes(&self.nodes, out);
-        out.u16(u16::try_from(self.keepers.len()).expect("checked against KEEPERS_MAX"));
+        out.u16(u16::try_from(self.keepers.len()).expect("checked against SURVIVORS_MAX"));
         for (shard, keeper) in &self.keepers {
             out.u64(shard.0);
             out.u64(keeper.epoch);
@@ -74,12 +74,15 @@ impl MetadataCommand for RecoverQuorum {
     fn read(reader: &mut Reader<'_>) -> Result<RecoverQuorum, DecodeError> {
         let nodes = read_nodes(reader)?;
         let field = "shards";
-        let keepers = read_list(reader, field, (KEEPERS_MAX, KEEPER_LEN), |reader| {
+        let keepers = read_list(reader, field, (SURVIVORS_MAX, KEEPER_LEN), |reader| {
             let (shard, epoch) = (ShardId(reader.u64("shard")?), reader.u64("shard epoch")?);
             Ok((shard, Keeper { epoch, replica_id: ReplicaId(reader.u64("replica id")?) }))
         })?;
         if !keepers.is_sorted_by(|(shard, _), (next, _)| shard < next) {
-            return Err(DecodeError::Invalid { field, rule: "must be in strictly ascending order" });
+            return Err(DecodeError::Invalid {
+                field,
+                rule: "must be in strictly ascending order",
+            });
         }
         let keepers = keepers.into_iter().collect();
         Ok(RecoverQuorum { nodes, keepers, system_log_epoch: reader.u64("log epoch")? })
@@ -96,22 +99,22 @@ impl MetadataCommand for RecoverQuorum {
         }
         let members = draft.nodes()?.into_iter().filter(|node| node.state != NodeState::Removed);
         let members: BTreeSet<NodeId> = members.map(|node| node.id).collect();
-        refuse_if(members.is_empty(), SystemRefusal::LastNode)?;
+        reject_if(members.is_empty(), SystemRejection::LastNode)?;
         let log_epoch = next_log_epoch(draft)?;
         for entity in draft.list::<ShardEntity>("shard/")? {
             let shard = entity.id;
             match (self.keepers.get(&shard), has_majority(&entity, &members)) {
                 (None, true) => {}
-                (None, false) => return Err(SystemRefusal::NoMajority { shard }.into()),
-                (Some(_), true) => return Err(SystemRefusal::MajorityAlive { shard }.into()),
+                (None, false) => return Err(SystemRejection::NoMajority { shard }.into()),
+                (Some(_), true) => return Err(SystemRejection::MajorityAlive { shard }.into()),
                 (Some(keeper), false) => {
-                    check_keeper(&entity, *keeper, &members, draft)?;
+                    check_survivor(&entity, *keeper, &members, draft)?;
                     self.keep(entity, keeper.replica_id, log_epoch, draft)?;
                 }
             }
         }
         // The lost nodes can no longer confirm a release, and the two shards' survivors may be on different nodes.
-        leave_all(|shard| self.keepers.contains_key(&shard), draft)?;
+        abort_undecided_transfers(|shard| self.keepers.contains_key(&shard), draft)?;
         Ok(SystemResult::NodeStateSet)
     }
 }
@@ -162,7 +165,7 @@ impl RecoverQuorum {
 }
 
 /// Rejects the command if the shard cannot be recovered from this replica.
-fn check_keeper(
+fn check_survivor(
     entity: &ShardEntity,
     keeper: Keeper,
     members: &BTreeSet<NodeId>,
@@ -172,10 +175,10 @@ fn check_keeper(
     check_epoch(entity, epoch)?;
     let found = entity.replicas.iter().find(|one| one.replica_id == replica_id);
     let found = found.filter(|one| !one.is_given_up());
-    let node = found.ok_or(SystemRefusal::NoSuchReplica { shard, replica_id })?.node;
-    refuse_if(!members.contains(&node), SystemRefusal::NodeRemoved { node })?;
+    let node = found.ok_or(SystemRejection::NoSuchReplica { shard, replica_id })?.node;
+    reject_if(!members.contains(&node), SystemRejection::NodeRemoved { node })?;
     let needed = draft.newest_bundle()?.required(1) as u64;
-    refuse_if(needed > 1, SystemRefusal::TooFewVoters { shard, voters: 1, needed })
+    reject_if(needed > 1, SystemRejection::TooFewVoters { shard, voters: 1, needed })
 }
 
 /// True if a quorum of the shard's voters is on cluster members, in both sets of a joint configuration.
@@ -245,7 +248,7 @@ impl MetadataCommand for ReopenVaults {
         };
         // A vault that the shard has yet to adopt would be counted as lost.
         let is_too_early = draft.is_handing_over(shard)? && self.is_last;
-        refuse_if(is_too_early, SystemRefusal::ShardHandsOver { shard })?;
+        reject_if(is_too_early, SystemRejection::ShardTransferInProgress { shard })?;
         let is_old =
             |vault: &VaultEntity| vault.shard == shard && vault.log_epoch < recovery.log_epoch;
         let mut lost = Vec::new();

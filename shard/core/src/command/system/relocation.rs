@@ -17,7 +17,7 @@ use super::hand_over::{
     BeginHandOver, HAND_OVER_VAULTS_MAX, check_vaults, movable, read_vaults, write_vaults,
 };
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand};
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, reject_if};
 use super::shards::{CloseShard, create_beside, nodes_of, settled_shard};
 use crate::entry::ELASTIC_LEVEL;
 
@@ -146,10 +146,10 @@ impl Draft<'_> {
             let is_own = relocation.has_hand_over(source, target);
             let other = vaults.iter().find(|vault| relocation.vaults.contains(vault) != is_own);
             let refusal = match other {
-                Some(_) if is_own => SystemRefusal::ShardRelocates { shard: relocation.transit },
-                Some(&vault) => SystemRefusal::VaultMoving { vault },
+                Some(_) if is_own => SystemRejection::ShardRelocates { shard: relocation.transit },
+                Some(&vault) => SystemRejection::VaultMoving { vault },
                 None if !is_own && target == relocation.transit => {
-                    SystemRefusal::ShardRelocates { shard: target }
+                    SystemRejection::ShardRelocates { shard: target }
                 }
                 None => continue,
             };
@@ -205,12 +205,12 @@ impl MetadataCommand for BeginRelocation {
                 return Ok(SystemResult::RelocationBegun { transit: known.transit });
             }
             if let Some(&vault) = self.vaults.iter().find(|vault| known.vaults.contains(vault)) {
-                return Err(SystemRefusal::VaultMoving { vault }.into());
+                return Err(SystemRejection::VaultMoving { vault }.into());
             }
         }
         if relocations.len() >= RELOCATIONS_MAX {
             let max = RELOCATIONS_MAX as u64;
-            return Err(SystemRefusal::TooManyRelocations { max }.into());
+            return Err(SystemRejection::TooManyRelocations { max }.into());
         }
         self.check_possible(draft)?;
         let source = settled_shard(self.source, draft)?;
@@ -229,11 +229,11 @@ impl BeginRelocation {
     fn check_possible(&self, draft: &Draft<'_>) -> Result<(), PlanError> {
         let target = self.target;
         settled_shard(target, draft)?;
-        refuse_if(target == self.source, SystemRefusal::SameShard { shard: target })?;
-        refuse_if(draft.is_transit(target)?, SystemRefusal::ShardRelocates { shard: target })?;
+        reject_if(target == self.source, SystemRejection::SameShard { shard: target })?;
+        reject_if(draft.is_transit(target)?, SystemRejection::ShardRelocates { shard: target })?;
         for &vault in &self.vaults {
             movable(vault, self.source, draft)?;
-            draft.check_stays(vault)?;
+            draft.check_not_moving(vault)?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId};
 use super::draft::Draft;
 use super::entity::REPLICA_ID_SEQUENCE;
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range, read_list};
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increment, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 use super::trust_bundles::put_next_bundle;
 use crate::entry::ELASTIC_LEVEL;
 
@@ -86,10 +86,10 @@ impl MetadataCommand for ChangeReplicas {
 
 impl ChangeReplicas {
     /// Takes the replicas to remove out of the new voter set.
-    fn remove_from(&self, entity: &mut ShardEntity) -> Result<(), SystemRefusal> {
+    fn remove_from(&self, entity: &mut ShardEntity) -> Result<(), SystemRejection> {
         let (shard, is_changing) = (self.shard, entity.is_changing());
         if is_changing && self.remove.is_empty() {
-            return Err(SystemRefusal::ShardChanging { shard });
+            return Err(SystemRejection::ShardChanging { shard });
         }
         if !is_changing {
             entity.replicas.iter_mut().for_each(|one| one.in_old_set = one.in_new_set);
@@ -97,10 +97,10 @@ impl ChangeReplicas {
         for replica_id in &self.remove {
             let found = entity.replicas.iter_mut().find(|one| one.replica_id == *replica_id);
             let Some(replica) = found else {
-                return Err(SystemRefusal::NoSuchReplica { shard, replica_id: *replica_id });
+                return Err(SystemRejection::NoSuchReplica { shard, replica_id: *replica_id });
             };
             if is_changing && (replica.in_old_set || !replica.in_new_set) {
-                return Err(SystemRefusal::ShardChanging { shard });
+                return Err(SystemRejection::ShardChanging { shard });
             }
             // An abandoned replica may already have been promoted to voter, so it stays listed, in neither set, until
             // the change completes.
@@ -113,7 +113,7 @@ impl ChangeReplicas {
 /// Rejects a change that was planned for a different shard epoch.
 pub(super) fn check_epoch(entity: &ShardEntity, epoch: u64) -> Result<(), PlanError> {
     let (shard, current) = (entity.id, entity.epoch);
-    refuse_if(current != epoch, SystemRefusal::OtherShardEpoch { shard, current })
+    reject_if(current != epoch, SystemRejection::OtherShardEpoch { shard, current })
 }
 
 /// Rejects a node that cannot receive a replica of the shard.
@@ -125,9 +125,9 @@ fn check_node(
 ) -> Result<(), PlanError> {
     let shard = entity.id;
     let is_active = draft.node(node)?.state == NodeState::Active;
-    refuse_if(!is_active, SystemRefusal::NodeNotActive { node })?;
-    refuse_if(entity.replica_on(node).is_some(), SystemRefusal::ReplicaExists { shard, node })?;
-    refuse_if(!has_room, SystemRefusal::ShardFull { shard })
+    reject_if(!is_active, SystemRejection::NodeNotActive { node })?;
+    reject_if(entity.replica_on(node).is_some(), SystemRejection::ReplicaExists { shard, node })?;
+    reject_if(!has_room, SystemRejection::ShardFull { shard })
 }
 
 /// Adds a replica as a learner.
@@ -165,17 +165,17 @@ fn check_voters(entity: &ShardEntity, draft: &Draft<'_>) -> Result<(), PlanError
     let new: Vec<&ShardReplica> = entity.replicas.iter().filter(|one| one.in_new_set).collect();
     let needed = draft.newest_bundle()?.required(new.len()) as u64;
     let voters = new.len() as u64;
-    refuse_if(voters < needed, SystemRefusal::TooFewVoters { shard, voters, needed })?;
+    reject_if(voters < needed, SystemRejection::TooFewVoters { shard, voters, needed })?;
     // The voters of the newest trust bundle sign the next one. The leader that collects their signatures must be a
     // voter in both.
     let is_replaced = shard == ShardId::SYSTEM && !new.iter().any(|one| one.in_old_set);
-    refuse_if(is_replaced, SystemRefusal::NoVoterStays { shard })?;
+    reject_if(is_replaced, SystemRejection::AllVotersReplaced { shard })?;
     let mut members = 0_usize;
     for replica in &new {
         let node: NodeEntity = draft.expect(&node_key(replica.node))?;
         members = members.saturating_add(usize::from(node.state != NodeState::Removed));
     }
-    refuse_if(members <= new.len() / 2, SystemRefusal::NoMajority { shard })
+    reject_if(members <= new.len() / 2, SystemRejection::NoMajority { shard })
 }
 
 fn read_numbers(reader: &mut Reader<'_>, field: &'static str) -> Result<Vec<u64>, DecodeError> {
@@ -207,7 +207,7 @@ impl MetadataCommand for FinishChange {
             return Ok(SystemResult::ReplicasChanged { shard, epoch: entity.epoch });
         }
         check_epoch(&entity, self.epoch)?;
-        refuse_if(!is_changing, SystemRefusal::ShardSettled { shard })?;
+        reject_if(!is_changing, SystemRejection::ShardSettled { shard })?;
         let (stay, leave): (Vec<ShardReplica>, Vec<ShardReplica>) =
             entity.replicas.iter().partition(|one| one.in_new_set);
         for replica in &leave {
@@ -314,11 +314,11 @@ impl MetadataCommand for ReplaceReplica {
         let ReplaceReplica { shard, old, node } = *self;
         let mut entity = draft.shard(shard)?;
         let leaving = entity.replicas.iter().find(|one| one.replica_id == old).copied();
-        let leaving = leaving.ok_or(SystemRefusal::NoSuchReplica { shard, replica_id: old })?;
+        let leaving = leaving.ok_or(SystemRejection::NoSuchReplica { shard, replica_id: old })?;
         let is_lost = entity.incoming().next() == Some(&leaving)
             && draft.expect::<NodeEntity>(&node_key(leaving.node))?.state == NodeState::Removed;
         let is_changing = entity.is_changing() && !is_lost;
-        refuse_if(is_changing, SystemRefusal::ShardChanging { shard })?;
+        reject_if(is_changing, SystemRejection::ShardChanging { shard })?;
         draft.check_no_hand_over(shard)?;
         let has_room = is_lost || entity.replicas.len() < REPLICAS_MAX;
         check_node(&entity, node, has_room, draft)?;
@@ -361,13 +361,13 @@ impl MetadataCommand for FinishReplacement {
         let Some(leaving) = entity.replicas.iter().find(|one| one.replica_id == old).copied()
         else {
             let is_gone = draft.get::<TombstoneEntity>(&tombstone_key(shard, old))?.is_some();
-            refuse_if(!is_gone, SystemRefusal::NoSuchReplica { shard, replica_id: old })?;
+            reject_if(!is_gone, SystemRejection::NoSuchReplica { shard, replica_id: old })?;
             // A retry by a leader that did not receive the first result.
             return Ok(SystemResult::ReplacementFinished { shard, epoch: entity.epoch });
         };
         check_epoch(&entity, epoch)?;
         let stays = entity.leaving().next() != Some(&leaving);
-        refuse_if(stays, SystemRefusal::ReplicaStays { shard, replica_id: old })?;
+        reject_if(stays, SystemRejection::ReplicaNotLeaving { shard, replica_id: old })?;
         entity.replicas.retain(|one| one.replica_id != old);
         for one in &mut entity.replicas {
             one.in_old_set = false;

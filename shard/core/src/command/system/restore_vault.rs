@@ -14,7 +14,7 @@ use super::draft::Draft;
 use super::entity::{NAMESPACE_SEQUENCE, PUBLIC_ID_MAX, pending_key, vault_sequence};
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
 use super::namespaces::check_namespace_name;
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increment, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 use super::trust_bundles::NS_PER_SECOND;
 use super::vaults::{Retention, place};
 use crate::entry::ELASTIC_LEVEL;
@@ -64,18 +64,20 @@ impl MetadataCommand for RestoreVault {
         if let Some(entity) = draft.get::<VaultEntity>(&vault_key(vault))? {
             let log_epoch = entity.log_epoch;
             let refusal = match entity.state {
-                VaultState::Deleting | VaultState::Deleted => SystemRefusal::VaultDeleted { vault },
+                VaultState::Deleting | VaultState::Deleted => {
+                    SystemRejection::VaultDeleted { vault }
+                }
                 VaultState::Active if log_epoch > self.log_epoch => {
                     return Ok(SystemResult::VaultToRestore { vault, log_epoch, created: false });
                 }
-                VaultState::Active | VaultState::Creating => SystemRefusal::VaultExists { vault },
+                VaultState::Active | VaultState::Creating => SystemRejection::VaultExists { vault },
             };
             return Err(refusal.into());
         }
         // A quorum recovery gives all vaults of a shard an epoch above the cluster's highest one. With a fixed limit, one
         // restore at that limit would make their backups unrestorable. Epochs count seconds, so this limit is never near.
-        let too_high = SystemRefusal::LogEpochTooHigh { log_epoch: self.log_epoch };
-        refuse_if(self.log_epoch > draft.time_ns, too_high)?;
+        let too_high = SystemRejection::LogEpochTooHigh { log_epoch: self.log_epoch };
+        reject_if(self.log_epoch > draft.time_ns, too_high)?;
         self.see_to_namespace(draft)?;
         place(vault, None, self.retention, draft)?;
         // Two restores of one snapshot must not share an epoch, because their logs diverge.
@@ -100,16 +102,16 @@ impl RestoreVault {
         let namespace = self.vault.namespace;
         let named = draft.get::<NamespaceNameEntity>(&namespace_name_key(&self.name))?;
         if let Some(NamespaceNameEntity { id }) = named.filter(|named| named.id != namespace) {
-            return Err(SystemRefusal::NamespaceNameTaken { namespace: id }.into());
+            return Err(SystemRejection::NamespaceNameTaken { namespace: id }.into());
         }
         if let Some(entity) = draft.get::<NamespaceEntity>(&namespace_key(namespace))? {
             let is_deleted = entity.state != NamespaceState::Active;
-            refuse_if(is_deleted, SystemRefusal::NamespaceDeleted { namespace })?;
+            reject_if(is_deleted, SystemRejection::NamespaceDeleted { namespace })?;
             let is_other = entity.name != self.name;
-            return refuse_if(is_other, SystemRefusal::OtherNamespaceName { namespace });
+            return reject_if(is_other, SystemRejection::OtherNamespaceName { namespace });
         }
         let is_first = self.vault.vault == VaultId(0);
-        refuse_if(!is_first, SystemRefusal::UnknownNamespace { namespace })?;
+        reject_if(!is_first, SystemRejection::UnknownNamespace { namespace })?;
         draft.add_namespace(namespace, &self.name);
         raise(draft, NAMESPACE_SEQUENCE, self.next_namespace.max(namespace.0.saturating_add(1)))?;
         Ok(())

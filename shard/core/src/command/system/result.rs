@@ -131,13 +131,13 @@ pub enum SystemResult {
     /// The vaults have their next log epoch, by this command or an earlier one.
     VaultsReopened { shard: ShardId },
     /// The command was rejected and changed nothing.
-    Refused(SystemRefusal),
+    Refused(SystemRejection),
 }
 
 /// Why a `_system` command is rejected. Contains only codes and data, so that it is the same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
-pub enum SystemRefusal {
+pub enum SystemRejection {
     #[error("the cluster is not bootstrapped yet")]
     NotBootstrapped,
     #[error("cluster {cluster} is already bootstrapped")]
@@ -184,7 +184,7 @@ pub enum SystemRefusal {
     #[error("vault {vault} already exists")]
     VaultExists { vault: VaultRef },
     #[error("vault {vault} is not being deleted")]
-    VaultStays { vault: VaultRef },
+    VaultNotDeleting { vault: VaultRef },
     #[error("namespace {namespace} has {vaults} vaults")]
     NamespaceNotEmpty {
         namespace: NamespaceId,
@@ -200,7 +200,7 @@ pub enum SystemRefusal {
     #[error("shard {shard} has no replica {replica_id}")]
     NoSuchReplica { shard: ShardId, replica_id: ReplicaId },
     #[error("replica {replica_id} of shard {shard} is not being removed")]
-    ReplicaStays { shard: ShardId, replica_id: ReplicaId },
+    ReplicaNotLeaving { shard: ShardId, replica_id: ReplicaId },
     #[error("shard {shard} is at epoch {current}")]
     OtherShardEpoch { shard: ShardId, current: u64 },
     #[error("shard {shard} has a membership change in progress")]
@@ -215,7 +215,7 @@ pub enum SystemRefusal {
     MajorityAlive { shard: ShardId },
     /// All voters of `_system` would leave at once, so none could sign the next trust bundle.
     #[error("at least one voter of shard {shard} must stay")]
-    NoVoterStays { shard: ShardId },
+    AllVotersReplaced { shard: ShardId },
     #[error("shard {shard} already has the maximum number of replicas")]
     ShardFull { shard: ShardId },
     #[error("node {node} does not exist")]
@@ -229,7 +229,7 @@ pub enum SystemRefusal {
     UnknownFeatureLevel { node: NodeId, level: u32 },
     /// The shard takes part in an ownership transfer, which must finish first. Retryable.
     #[error("shard {shard} has an ownership transfer in progress")]
-    ShardHandsOver { shard: ShardId },
+    ShardTransferInProgress { shard: ShardId },
     /// The shard lost its quorum, and some of its vaults are still unavailable. Retryable.
     #[error("shard {shard} is still recovering from quorum loss")]
     ShardRecovers { shard: ShardId },
@@ -267,7 +267,7 @@ pub enum SystemRefusal {
     #[error("no active node would remain to hold replicas")]
     LastNode,
     #[error("node {node} is not being decommissioned")]
-    NodeStays { node: NodeId },
+    NodeNotDecommissioning { node: NodeId },
     #[error("there is no such grant")]
     NoGrant,
     #[error("too many grants (limit {max})")]
@@ -310,13 +310,13 @@ pub(super) fn increment(value: u64, counter: &'static str) -> Result<u64, System
 pub(super) enum PlanError {
     /// The command is rejected.
     #[error(transparent)]
-    Refused(#[from] SystemRefusal),
+    Refused(#[from] SystemRejection),
     /// The replica must stop.
     #[error(transparent)]
     Fault(#[from] SystemFault),
 }
 
 /// Rejects the command if the condition holds.
-pub(super) fn refuse_if(is_so: bool, refusal: SystemRefusal) -> Result<(), PlanError> {
+pub(super) fn reject_if(is_so: bool, refusal: SystemRejection) -> Result<(), PlanError> {
     if is_so { Err(refusal.into()) } else { Ok(()) }
 }

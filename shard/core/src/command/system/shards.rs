@@ -17,7 +17,7 @@ use super::entity::{
 };
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
 use super::replicas::bury;
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, reject_if};
 use crate::entry::ELASTIC_LEVEL;
 
 /// Maximum number of shards that one command creates. The result has the current count, so the caller can repeat it.
@@ -49,7 +49,7 @@ impl MetadataCommand for CreateShards {
         let existing = data_shards.clone().count() as u64;
         let missing = u64::from(self.count).saturating_sub(existing).min(SHARDS_PER_COMMAND_MAX);
         let mut placement = Placement::new(draft.nodes()?, data_shards);
-        refuse_if(missing > 0 && placement.nodes.is_empty(), SystemRefusal::NoNode)?;
+        reject_if(missing > 0 && placement.nodes.is_empty(), SystemRejection::NoNode)?;
         let mut created = Vec::new();
         for _ in 0..missing {
             let nodes = placement.choose(usize::from(self.replication_factor));
@@ -144,8 +144,8 @@ impl MetadataCommand for CreateSibling {
 pub(super) fn settled_shard(shard: ShardId, draft: &Draft<'_>) -> Result<ShardEntity, PlanError> {
     let entity = draft.get::<ShardEntity>(&shard_key(shard))?;
     let entity = entity.filter(|_| shard != ShardId::SYSTEM);
-    let entity = entity.ok_or(SystemRefusal::UnknownShard { shard })?;
-    refuse_if(entity.is_changing(), SystemRefusal::ShardChanging { shard })?;
+    let entity = entity.ok_or(SystemRejection::UnknownShard { shard })?;
+    reject_if(entity.is_changing(), SystemRejection::ShardChanging { shard })?;
     Ok(entity)
 }
 
@@ -164,7 +164,7 @@ pub(super) fn create_beside(
     let nodes = nodes_of(shard);
     for &node in &nodes {
         let is_removed = draft.expect::<NodeEntity>(&node_key(node))?.state == NodeState::Removed;
-        refuse_if(is_removed, SystemRefusal::NodeNotActive { node })?;
+        reject_if(is_removed, SystemRejection::NodeNotActive { node })?;
     }
     found_shard(&nodes, draft)
 }
@@ -172,7 +172,7 @@ pub(super) fn create_beside(
 /// Creates a shard with a replica on each of these nodes.
 fn found_shard(nodes: &[NodeId], draft: &mut Draft<'_>) -> Result<ShardId, PlanError> {
     let id = ShardId(draft.draw(SHARD_SEQUENCE)?);
-    refuse_if(id.0 > u64::from(u32::MAX), SystemRefusal::IdsExhausted)?;
+    reject_if(id.0 > u64::from(u32::MAX), SystemRejection::IdsExhausted)?;
     let mut replicas = Vec::with_capacity(nodes.len());
     for &node in nodes {
         replicas.push(ShardReplica::founding(node, ReplicaId(draft.draw(REPLICA_ID_SEQUENCE)?)));
@@ -223,26 +223,26 @@ impl MetadataCommand for CloseShard {
 
     fn plan(&self, draft: &mut Draft<'_>) -> Answer {
         let shard = self.shard;
-        refuse_if(shard == ShardId::SYSTEM, SystemRefusal::UnknownShard { shard })?;
+        reject_if(shard == ShardId::SYSTEM, SystemRejection::UnknownShard { shard })?;
         let shards: Vec<ShardEntity> = draft.list("shard/")?;
         let Some(entity) = shards.iter().find(|entity| entity.id == shard) else {
             // Shard IDs are never reused, so a lower ID was closed earlier.
             let was_closed = shard.0 < draft.next_of(SHARD_SEQUENCE)?;
-            refuse_if(!was_closed, SystemRefusal::UnknownShard { shard })?;
+            reject_if(!was_closed, SystemRejection::UnknownShard { shard })?;
             return Ok(SystemResult::ShardClosed { shard });
         };
-        refuse_if(entity.is_changing(), SystemRefusal::ShardChanging { shard })?;
+        reject_if(entity.is_changing(), SystemRejection::ShardChanging { shard })?;
         draft.check_no_hand_over(shard)?;
         let relocations = draft.relocations()?;
         let awaits_vaults =
             relocations.iter().any(|one| [one.transit, one.target].contains(&shard));
-        refuse_if(awaits_vaults, SystemRefusal::ShardRelocates { shard })?;
+        reject_if(awaits_vaults, SystemRejection::ShardRelocates { shard })?;
         // `_system` and this one.
-        refuse_if(shards.len() <= 2, SystemRefusal::LastShard { shard })?;
+        reject_if(shards.len() <= 2, SystemRejection::LastShard { shard })?;
         let after = draft.get::<ClosingEntity>(&closing_key(shard))?.map(|search| search.after);
         match draft.find_vault(after, VAULTS_PER_STEP, |entity| entity.shard == shard)? {
             VaultSearch::Found(vault) => {
-                return Err(SystemRefusal::ShardNotEmpty { shard, vault }.into());
+                return Err(SystemRejection::ShardNotEmpty { shard, vault }.into());
             }
             VaultSearch::Open(after) => {
                 draft.put(closing_key(shard), &ClosingEntity { after });

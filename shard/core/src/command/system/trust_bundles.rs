@@ -12,7 +12,7 @@ use ledger_proof::trust::{BundleVoter, TrustBundle};
 use super::draft::Draft;
 use super::entity::FIRST_BUNDLE;
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
-use super::result::{SystemFault, SystemRefusal, SystemResult, increment};
+use super::result::{SystemFault, SystemRejection, SystemResult, increment};
 
 /// A trust bundle is valid for ten years of 365 days.
 pub(super) const BUNDLE_LIFE_SECONDS: u64 = 10 * 365 * 24 * 60 * 60;
@@ -77,7 +77,7 @@ impl MetadataCommand for StoreBundleLink {
         let sequence = self.sequence;
         // Clients start with the first bundle; nothing proves it.
         if sequence <= FIRST_BUNDLE || draft.get_bytes(&bundle_key(sequence))?.is_none() {
-            return Err(SystemRefusal::UnknownBundle { sequence }.into());
+            return Err(SystemRejection::UnknownBundle { sequence }.into());
         }
         let key = bundle_link_key(sequence);
         if draft.get_bytes(&key)?.is_none() {

@@ -15,7 +15,7 @@ use super::entity::{
     vault_deletion_key, vault_sequence,
 };
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand, check_range};
-use super::result::{PlanError, SystemFault, SystemRefusal, SystemResult, increment, refuse_if};
+use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, increment, reject_if};
 
 /// Which blocks of a vault keep their bodies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,7 +106,7 @@ fn existing(entity: &VaultEntity) -> Answer {
         VaultState::Creating => true,
         VaultState::Active => false,
         VaultState::Deleting | VaultState::Deleted => {
-            return Err(SystemRefusal::VaultDeleted { vault }.into());
+            return Err(SystemRejection::VaultDeleted { vault }.into());
         }
     };
     Ok(SystemResult::VaultPlaced { vault, shard, owner_epoch, pending, created: false })
@@ -117,7 +117,7 @@ fn next_vault_id(namespace: NamespaceId, draft: &mut Draft<'_>) -> Result<VaultI
     let sequence = sequence_key(&vault_sequence(namespace));
     let SequenceEntity { next: mut id } = draft.expect(&sequence)?;
     loop {
-        refuse_if(id > PUBLIC_ID_MAX, SystemRefusal::IdsExhausted)?;
+        reject_if(id > PUBLIC_ID_MAX, SystemRejection::IdsExhausted)?;
         let vault = VaultRef { namespace, vault: VaultId(id) };
         if draft.get::<VaultEntity>(&vault_key(vault))?.is_none() {
             draft.put(sequence, &SequenceEntity { next: increment(id, "next ID")? });
@@ -136,12 +136,12 @@ pub(super) fn place(
 ) -> Result<ShardId, PlanError> {
     let shard = match wanted {
         Some(shard) => {
-            refuse_if(draft.is_transit(shard)?, SystemRefusal::ShardRelocates { shard })?;
+            reject_if(draft.is_transit(shard)?, SystemRejection::ShardRelocates { shard })?;
             shard
         }
-        None => draft.shard_for(vault)?.ok_or(SystemRefusal::NoShard)?,
+        None => draft.shard_for(vault)?.ok_or(SystemRejection::NoShard)?,
     };
-    refuse_if(!draft.count_vault(shard)?, SystemRefusal::UnknownShard { shard })?;
+    reject_if(!draft.count_vault(shard)?, SystemRejection::UnknownShard { shard })?;
     let owner_epoch = FIRST_OWNER_EPOCH;
     let entity = VaultEntity {
         vault,
@@ -176,7 +176,7 @@ impl MetadataCommand for ActivateVault {
         let vault = self.vault;
         let entity = draft.vault(vault)?;
         if matches!(entity.state, VaultState::Deleting | VaultState::Deleted) {
-            return Err(SystemRefusal::VaultDeleted { vault }.into());
+            return Err(SystemRejection::VaultDeleted { vault }.into());
         }
         check_owner_epoch(&entity, self.owner_epoch)?;
         draft.put(vault_key(vault), &VaultEntity { state: VaultState::Active, ..entity });
@@ -206,13 +206,13 @@ impl MetadataCommand for DeleteVault {
         let (vault, namespace) = (self.vault, self.vault.namespace);
         let is_in_use = draft.namespace(namespace)?.state == NamespaceState::Active;
         let Some(entity) = draft.get::<VaultEntity>(&vault_key(vault))? else {
-            refuse_if(is_in_use, SystemRefusal::UnknownVault { vault })?;
-            return Err(SystemRefusal::NamespaceDeleted { namespace }.into());
+            reject_if(is_in_use, SystemRejection::UnknownVault { vault })?;
+            return Err(SystemRejection::NamespaceDeleted { namespace }.into());
         };
         let deleted_at_ns = match entity.state {
-            VaultState::Creating => return Err(SystemRefusal::VaultCreating { vault }.into()),
+            VaultState::Creating => return Err(SystemRejection::VaultCreating { vault }.into()),
             VaultState::Active => {
-                draft.check_stays(vault)?;
+                draft.check_not_moving(vault)?;
                 begin_deletion(&entity, draft);
                 draft.time_ns
             }
@@ -255,7 +255,7 @@ impl MetadataCommand for FinishDeleteVault {
         check_owner_epoch(&entity, self.owner_epoch)?;
         match entity.state {
             VaultState::Creating | VaultState::Active => {
-                return Err(SystemRefusal::VaultStays { vault }.into());
+                return Err(SystemRejection::VaultNotDeleting { vault }.into());
             }
             VaultState::Deleting => {
                 draft.uncount_vault(entity.shard)?;
@@ -284,7 +284,7 @@ fn end_namespace(own: VaultRef, draft: &mut Draft<'_>) -> Result<(), SystemFault
 /// Rejects a report that refers to a different owner epoch of the vault.
 fn check_owner_epoch(entity: &VaultEntity, owner_epoch: OwnerEpoch) -> Result<(), PlanError> {
     let VaultEntity { vault, owner_epoch: current, .. } = *entity;
-    refuse_if(current != owner_epoch, SystemRefusal::OtherOwnerEpoch { vault, current })
+    reject_if(current != owner_epoch, SystemRejection::OtherOwnerEpoch { vault, current })
 }
 
 #[cfg(test)]

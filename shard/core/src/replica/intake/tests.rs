@@ -195,12 +195,12 @@ fn invalid_membership_change_has_no_effect() {
     let damaged = LogEntry { term: 7, ..entry.clone() };
     let mut committed =
         CommittedEntries { shard: SHARD, entries: vec![entry], members: Vec::new() };
-    replica.take_members_over(&mut committed);
+    replica.apply_conf_changes(&mut committed);
     assert_eq!(committed.members[0].conf_state.voters, [1, 2, 3]);
     assert_eq!(replica.status().role, Role::Follower);
     let mut committed =
         CommittedEntries { shard: SHARD, entries: vec![damaged], members: Vec::new() };
-    replica.take_members_over(&mut committed);
+    replica.apply_conf_changes(&mut committed);
     assert_eq!(committed.members, [], "apply stops at it");
 }
 
@@ -234,7 +234,7 @@ fn leader_with_invalid_entries_is_eventually_ignored() {
 
 #[test]
 fn throttle_slows_log_growth_but_never_stops_it() {
-    let room = LogRoom { free: 750 << 20, full: 1000 << 20 };
+    let room = LogSizeLimits { free: 750 << 20, full: 1000 << 20 };
     let mut pace = Pace::default().next(room.free - 1, Some(room));
     assert_eq!(pace, Pace::Free);
     assert_eq!(pace.next(u64::MAX, None), Pace::Free, "nobody gets a snapshot");

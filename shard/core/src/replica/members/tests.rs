@@ -27,7 +27,7 @@ fn commit(replica: &mut RaftReplica, epoch: u64, change: &MemberChange) -> Resul
     let (index, term, kind) = (9, 1, EntryKind::ConfChangeV2);
     let entries = vec![LogEntry { index, term, kind, data, checksum: None }];
     let mut committed = CommittedEntries { shard: SHARD, entries, members: Vec::new() };
-    replica.take_members_over(&mut committed);
+    replica.apply_conf_changes(&mut committed);
     assert_eq!(committed.members[0].conf_state, replica.conf_state());
     Ok(committed.members.remove(0).conf_state)
 }
@@ -50,7 +50,8 @@ fn change_records_epoch_and_rejects_lower_one() {
     assert_eq!(commit(&mut replica, 5, &added).map(|conf| conf.learners), Ok(vec![9]));
     assert_eq!(commit(&mut replica, 4, &MemberChange::RemoveLearner(ReplicaId(9))), Err(()));
     assert!(commit(&mut replica, 6, &joint(&[9], &[])).is_ok_and(|conf| conf.epoch == 6));
-    let left = commit(&mut replica, 1, &MemberChange::LeaveJoint).expect("leaving a joint configuration needs no epoch");
+    let left = commit(&mut replica, 1, &MemberChange::LeaveJoint)
+        .expect("leaving a joint configuration needs no epoch");
     assert_eq!((left.voters, left.epoch), (vec![1, 2, 3, 9], 6));
 }
 
@@ -65,7 +66,7 @@ fn conf_change_beyond_the_member_limit_changes_nothing() {
     let (index, term, kind) = (9, 1, EntryKind::ConfChangeV2);
     let entries = vec![LogEntry { index, term, kind, data, checksum: None }];
     let mut committed = CommittedEntries { shard: SHARD, entries, members: Vec::new() };
-    replica.take_members_over(&mut committed);
+    replica.apply_conf_changes(&mut committed);
     assert_eq!(committed.members[0].conf_state, before);
 }
 

@@ -37,10 +37,10 @@ fn manifest(number: u8, bytes: u64) -> Box<SnapshotManifest> {
 /// Offers with one snapshot that was offered to the member, created when the log was empty.
 fn sent(bytes: u64) -> Offers {
     let mut offers = Offers::default();
-    assert!(offers.take_up(TO, 50).is_none());
+    assert!(offers.take_ready_snapshot(TO, 50).is_none());
     assert_eq!(offers.begin_snapshots(100), [TO]);
     offers.created(TO, Some(manifest(1, bytes)), 0);
-    assert!(offers.take_up(TO, 50).is_some());
+    assert!(offers.take_ready_snapshot(TO, 50).is_some());
     offers
 }
 
@@ -115,7 +115,10 @@ fn ticks_until_given_up(mut offers: Offers, log_bytes: u64) -> u64 {
             offers.progress(SnapshotId([1; 16]), (0, 0));
         }
         if !offers.tick(&log(log_bytes), |_| Some(0)).is_empty() {
-            assert!(offers.take_up(TO, 50).is_none(), "the same files are not offered again");
+            assert!(
+                offers.take_ready_snapshot(TO, 50).is_none(),
+                "the same files are not offered again"
+            );
             assert_eq!(offers.take_releases(), [SnapshotId([1; 16])]);
             return tick;
         }

@@ -120,7 +120,10 @@ fn change_of_system_voters_creates_next_bundle() {
          change 0 epoch=4 remove=1,2,3      => shard 0 epoch 5 adds nobody
          get bundle/4                       => bundle 4: d@4",
     );
-    assert!(!bundle(&script, 1).is_lowered_by(&bundle(&script, 2)), "the new bundle does not weaken trust");
+    assert!(
+        !bundle(&script, 1).is_lowered_by(&bundle(&script, 2)),
+        "the new bundle does not weaken trust"
+    );
     five(
         "change 0 epoch=1 add=4,5 remove=1,2,3 => refused: at least one voter of shard 0 must stay
          change 0 epoch=1 add=4,5 remove=1,2   => shard 0 epoch 2 adds 1003 1004",

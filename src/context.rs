@@ -20,8 +20,8 @@ use tokio::sync::watch;
 use crate::background::disk_guard::DiskGauge;
 use crate::background::eligibility::Eligibility;
 use crate::background::expiry::Expiry;
-use crate::background::purge::PurgeBook;
-use crate::cluster::directory::DirectoryCache;
+use crate::background::purge::PurgeStats;
+use crate::cluster::directory::MetadataCache;
 use crate::cluster::planner::ClusterPlanner;
 use crate::cluster::planner::reporter::Reporter;
 use crate::cluster::redundancy::Redundancy;
@@ -129,7 +129,7 @@ pub struct NodeContext {
     /// Reads rows and creates proofs.
     pub reader: StateReader,
     /// This node's copy of the cluster metadata.
-    pub directory: Arc<DirectoryCache>,
+    pub directory: Arc<MetadataCache>,
     /// The last known leader of each shard.
     pub leaders: Arc<LeaderHints>,
     /// Connections to other nodes for forwarded requests.
@@ -165,7 +165,7 @@ pub struct NodeContext {
     /// Latest measurements of this node's disk.
     pub disk: Arc<DiskGauge>,
     /// Counts of deleted vaults.
-    pub purges: Arc<PurgeBook>,
+    pub purges: Arc<PurgeStats>,
     /// Request counts and durations.
     pub metrics: Arc<RequestMetrics>,
     /// When the process began to serve.
@@ -258,11 +258,17 @@ impl NodeSlot {
         if let Some(context) = joined {
             add("directory", directory_failure(context));
             let address = &context.identity.advertise_addr;
-            let unregistered =
-                || format!("the node's address {address} is not registered in the cluster metadata yet");
+            let unregistered = || {
+                format!(
+                    "the node's address {address} is not registered in the cluster metadata yet"
+                )
+            };
             add("address", (!context.peers.is_registered()).then(unregistered));
             let is_off = context.peers.clocks().is_off();
-            add("clock", is_off.then(|| "the clock is skewed relative to a majority of nodes".to_owned()));
+            add(
+                "clock",
+                is_off.then(|| "the clock is skewed relative to a majority of nodes".to_owned()),
+            );
             add(REPLICAS, context.readiness.failure());
             let no_quorum = || "no recent contact with a quorum of shard 0".to_owned();
             add(QUORUM, (!context.has_quorum()).then(no_quorum));
@@ -308,8 +314,9 @@ fn directory_failure(context: &NodeContext) -> Option<String> {
         return Some("authorization may have been enabled while this node was offline".to_owned());
     }
     let has_leader = context.live_leader(ShardId::SYSTEM).is_some();
-    (!has_leader && copy.revision() == 0)
-        .then(|| "no leader of shard 0 is known and there is no local copy of the metadata".to_owned())
+    (!has_leader && copy.revision() == 0).then(|| {
+        "no leader of shard 0 is known and there is no local copy of the metadata".to_owned()
+    })
 }
 
 #[cfg(test)]

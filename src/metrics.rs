@@ -34,7 +34,7 @@ const OTHER_METHOD: &str = "other";
 
 /// Counters of the slots for one kind of stream.
 #[derive(Clone, Debug)]
-pub struct PlaceMetrics {
+pub struct StreamSlotMetrics {
     /// Slots in use.
     pub open: IntGauge,
     /// Streams rejected because no slot was free.
@@ -84,9 +84,9 @@ pub struct RequestMetrics {
     /// Duration histogram of all other paths.
     pub other_durations: Histogram,
     /// Slots for watches, including forwarded ones.
-    pub watches: PlaceMetrics,
+    pub watches: StreamSlotMetrics,
     /// Slots for data streams in either direction, including forwarded ones.
-    pub data_streams: PlaceMetrics,
+    pub data_streams: StreamSlotMetrics,
     /// Watches that this node ended because the client did not read them.
     pub slow_watches: IntCounter,
     /// Streams that this node ended because the client neither sent nor read anything.
@@ -123,7 +123,7 @@ impl RequestMetrics {
             "Streams rejected because the node's or the client's stream limit was reached.",
             &["of"],
         );
-        let places = |of: &str, name: &str, help: &str| PlaceMetrics {
+        let places = |of: &str, name: &str, help: &str| StreamSlotMetrics {
             open: set.gauge(name, help),
             refused: refused.with_label_values(&[of]),
         };

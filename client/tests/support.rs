@@ -3,6 +3,8 @@
 #![allow(dead_code, reason = "each test file uses a part")]
 #![allow(unreachable_pub, reason = "shared by test files as a module")]
 
+// Explicit, because the end-to-end tests include this file by path.
+#[path = "support/chain.rs"]
 pub mod chain;
 
 use std::pin::Pin;

@@ -33,7 +33,7 @@ use crate::metrics::RequestMetrics;
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 const PLAIN_TYPE: &str = "text/plain; charset=utf-8";
 /// Paths that stay public when authorization is enabled.
-const OPEN_PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
+const PUBLIC_PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
 
 #[derive(Clone)]
 struct HttpState {
@@ -101,8 +101,9 @@ async fn mark(
 /// Restricts the listener to probes and metrics while authorization is enabled, because it does not authenticate
 /// clients.
 async fn hide(State(api): State<Api>, request: Request, next: Next) -> Response {
-    if !api.is_open() && !OPEN_PATHS.contains(&request.uri().path()) {
-        let reason = "authorization is enabled, and the HTTP listener does not authenticate clients\n";
+    if !api.is_open() && !PUBLIC_PATHS.contains(&request.uri().path()) {
+        let reason =
+            "authorization is enabled, and the HTTP listener does not authenticate clients\n";
         return (StatusCode::FORBIDDEN, [(header::CONTENT_TYPE, PLAIN_TYPE)], reason)
             .into_response();
     }

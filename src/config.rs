@@ -155,7 +155,7 @@ impl RawConfig {
         let named = environment.filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
         // Current names come last, so that they override deprecated ones.
         let (earlier, present): (Vec<_>, Vec<_>) =
-            named.partition(|(name, _)| name.starts_with(EARLIER_PREFIX));
+            named.partition(|(name, _)| name.starts_with(LEGACY_PREFIX));
         for (name, value) in earlier.into_iter().chain(present) {
             raw.take_variable(&name, value)?;
         }
@@ -190,7 +190,7 @@ impl RawConfig {
     }
 
     fn take_variable(&mut self, name: &str, value: OsString) -> Result<(), ConfigError> {
-        let present = earlier_setting(name);
+        let present = legacy_setting(name);
         if let Some(present) = present {
             let warning = format!("{name} is deprecated; rename it to {present}");
             self.warnings.push(warning);
@@ -200,7 +200,7 @@ impl RawConfig {
             // Not an error, because Kubernetes creates such variables for every service whose name starts with
             // `ledger`.
             if !is_foreign(name, &value.to_string_lossy()) {
-                let hint = present_name(name).map(|name| format!("; did you mean {name}?"));
+                let hint = suggested_name(name).map(|name| format!("; did you mean {name}?"));
                 let hint = hint.unwrap_or_default();
                 self.warnings.push(format!("ignoring unknown setting {name}{hint}"));
             }
@@ -238,7 +238,11 @@ impl RawConfig {
                 toml::Value::String(text) => text,
                 toml::Value::Integer(number) => number.to_string(),
                 toml::Value::Boolean(flag) => flag.to_string(),
-                _ => return Err(malformed(format!("`{key}` must be a string, an integer or a boolean"))),
+                _ => {
+                    return Err(malformed(format!(
+                        "`{key}` must be a string, an integer or a boolean"
+                    )));
+                }
             };
             self.set(setting.flag, value, Origin::File);
         }
@@ -263,7 +267,7 @@ impl RawConfig {
 }
 
 /// Prefix of setting names in legacy deployments.
-const EARLIER_PREFIX: &str = "INFERADB__LEDGER__";
+const LEGACY_PREFIX: &str = "INFERADB__LEDGER__";
 
 /// Legacy names without their prefix, and the settings that replace them. The values are compatible, so these variables
 /// are still read.
@@ -290,14 +294,14 @@ const REPLACED: &[(&str, &str)] = &[
 ];
 
 /// Returns the current name of a legacy variable, if its value is compatible.
-fn earlier_setting(variable: &str) -> Option<&'static str> {
-    let earlier = variable.strip_prefix(EARLIER_PREFIX)?;
+fn legacy_setting(variable: &str) -> Option<&'static str> {
+    let earlier = variable.strip_prefix(LEGACY_PREFIX)?;
     RENAMED.iter().find(|(name, _)| *name == earlier).map(|(_, present)| *present)
 }
 
 /// True if the variable belongs to other software, the CLI or the tests.
 fn is_foreign(name: &str, value: &str) -> bool {
-    let ours = name.starts_with("LEDGER_") || name.starts_with(EARLIER_PREFIX);
+    let ours = name.starts_with("LEDGER_") || name.starts_with(LEGACY_PREFIX);
     !ours
         || is_service_link(name, value)
         || TOOL_VARIABLES.contains(&name)
@@ -322,14 +326,14 @@ fn unknown(key: String, origin: Origin, name: fn(&Setting) -> &'static str) -> C
 }
 
 /// Suggests the intended variable: the replacement of a legacy name, or a similar name.
-fn present_name(variable: &str) -> Option<&'static str> {
+fn suggested_name(variable: &str) -> Option<&'static str> {
     let name = without_prefix(variable);
     let renamed = RENAMED.iter().chain(REPLACED).find(|(earlier, _)| *earlier == name);
     renamed.map(|(_, present)| *present).or_else(|| nearest(variable, |setting| setting.env))
 }
 
 fn without_prefix(name: &str) -> &str {
-    let rest = name.strip_prefix(EARLIER_PREFIX).or_else(|| name.strip_prefix("LEDGER_"));
+    let rest = name.strip_prefix(LEGACY_PREFIX).or_else(|| name.strip_prefix("LEDGER_"));
     rest.unwrap_or(name)
 }
 

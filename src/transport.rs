@@ -15,5 +15,5 @@ pub(crate) mod test_nodes;
 mod tests;
 
 pub use inbound::PeerService;
-pub(crate) use outbound::introduce_to;
+pub(crate) use outbound::send_handshake;
 pub use outbound::{Transport, TransportLimits};

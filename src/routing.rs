@@ -9,8 +9,8 @@ mod read;
 mod serve;
 
 pub(crate) use call::{
-    AnswerLimit, Call, Deadline, GRPC_TIMEOUT, Owner, Place, RouteAttempts, fitting_items, is_past,
-    parse_timeout, query_failure,
+    Call, Deadline, GRPC_TIMEOUT, Owner, Place, ResponseLimit, RouteAttempts, fitting_items,
+    is_past, parse_timeout, query_failure,
 };
 pub use call::{FORWARDED, LEADER, SHARD};
 pub(crate) use forward::{leaderless_shards, relayed};

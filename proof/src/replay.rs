@@ -29,7 +29,7 @@ const DIRECTORY_CLIENT: &str = "_system";
 /// Shard, term and index of the entry in the genesis of `_system`.
 const DIRECTORY_GENESIS: (u64, u64, u64) = (0, 5, 5);
 /// Positions in a log entry that are tried for a transaction of `_system`.
-const ENTRY_PLACES_MAX: u32 = 65_536;
+const ENTRY_POSITIONS_MAX: u32 = 65_536;
 
 /// The replay of one vault's chain.
 #[derive(Clone, Debug)]
@@ -317,7 +317,7 @@ impl Replay {
             .any(|operation| matches!(operation, AppliedOperation::Recovery(_)));
         if self.vault == VaultRef::SYSTEM
             && !has_recovery
-            && !block.is_directorys(header, transaction)
+            && !block.is_system_transaction(header, transaction)
         {
             findings.push(FindingKind::NotOfDirectory { client: transaction.client.clone() });
         }
@@ -384,10 +384,10 @@ struct BlockRun {
 
 impl BlockRun {
     /// True if the transaction's ID matches a position in the log entry after the previous transaction's.
-    fn is_directorys(&mut self, header: &BlockHeader, transaction: &Transaction) -> bool {
+    fn is_system_transaction(&mut self, header: &BlockHeader, transaction: &Transaction) -> bool {
         let is_own = transaction.client == DIRECTORY_CLIENT
             && transaction.dedup == ledger_types::Dedup::None;
-        let found = (self.entry_place..ENTRY_PLACES_MAX).find(|place| {
+        let found = (self.entry_place..ENTRY_POSITIONS_MAX).find(|place| {
             let name = [
                 &header.shard.to_be_bytes()[..],
                 &header.index.to_be_bytes(),

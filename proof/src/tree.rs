@@ -57,7 +57,7 @@ const PAGE_BRANCHES_MAX: usize = 256;
 const ALLOCATION_BYTES: usize = 16;
 /// Keys that are looked up in lockstep: enough to hide memory latency, and few enough that everything they touch stays
 /// in the nearest CPU caches.
-const KEYS_SIDE_BY_SIDE: usize = 64;
+const PREFETCH_BATCH_KEYS: usize = 64;
 /// First byte of an anchor.
 const ANCHOR_VERSION: u8 = 1;
 
@@ -224,7 +224,7 @@ impl StateTree {
         store: &dyn TreeStore,
     ) -> Result<(), ReadFault> {
         self.next_generation();
-        for changes in changes.chunks(KEYS_SIDE_BY_SIDE) {
+        for changes in changes.chunks(PREFETCH_BATCH_KEYS) {
             self.fetch(changes.iter().map(|(key, _)| key.as_ref()));
             for (key, record_hash) in changes {
                 self.change(key.as_ref(), *record_hash, store, RowsAt::TreeState)?;

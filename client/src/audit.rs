@@ -142,10 +142,10 @@ impl Audit {
                 return;
             }
         }
-        self.replay_anew(&checkpoint, &mut reported).await;
+        self.replay_from_genesis(&checkpoint, &mut reported).await;
     }
 
-    async fn replay_anew(
+    async fn replay_from_genesis(
         &mut self,
         checkpoint: &VerifiedCheckpoint,
         reported: &mut impl FnMut(u64),
