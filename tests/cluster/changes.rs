@@ -187,8 +187,8 @@ async fn expiry_removes_each_entity_once_across_leader_change() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn change_watch_reports_deletion_of_expired_entity() {
-    // Keep the server from removing the entity before the client deletes it.
-    let cluster = Cluster::start_with(3, &[("LEDGER_EXPIRY_INTERVAL_MS", "3600000")]).await;
+    // Background removal is disabled: it would race with the client for these long-expired entities.
+    let cluster = Cluster::start_with(3, &[("LEDGER_EXPIRY_INTERVAL_MS", "0")]).await;
     let vault = cluster.vaults("deleted-late", 1).await[0];
     let (node, client) = (cluster.node(0), cluster.client().await);
     let options =

@@ -98,18 +98,29 @@ fn value(number: usize) -> Vec<u8> {
 /// Writes until the cluster reports low disk space. Returns the number of values written.
 pub(super) async fn write_until_full(node: &Node, vault: VaultRef) -> usize {
     for number in 0.. {
-        let status = match node.put(vault, &format!("key-{number}"), &value(number)).await {
-            Ok(_) => continue,
-            Err(status) => status,
+        let put = async || match node.put(vault, &format!("key-{number}"), &value(number)).await {
+            Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => {
+                Err(status)
+            }
+            result => Ok(result),
         };
-        if status.code() == Code::Unavailable || status.code() == Code::Unknown {
-            node.put_with_retry(vault, &format!("key-{number}"), &value(number)).await;
-            continue;
+        if let Err(status) = eventually("the write is accepted or rejected", put).await {
+            assert_eq!(why(&status), (Code::ResourceExhausted, "DISK_SPACE_LOW".to_owned()));
+            return number;
         }
-        assert_eq!(why(&status), (Code::ResourceExhausted, "DISK_SPACE_LOW".to_owned()));
-        return number;
     }
     unreachable!("no disk is large enough")
+}
+
+/// Runs a status command until it reports `text`. Keeps writing meanwhile, because a flush or compaction that finishes
+/// frees enough space to clear the condition.
+async fn refill_until_reported(cluster: &Cluster, vault: VaultRef, line: &str, text: &str) {
+    let (node, operator) = (cluster.node(0), Operator::of(cluster));
+    let refill_and_run = async || {
+        while node.put(vault, "ballast", &value(0)).await.is_ok() {}
+        tokio::task::block_in_place(|| operator.runs(line))
+    };
+    until(line, refill_and_run, |(code, output, _)| *code == 11 && output.contains(text)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,10 +132,10 @@ async fn full_disks_reject_only_new_data() {
     let written_bytes = written * VALUE_BYTES;
     assert!(written_bytes > 10 << 20, "only {written_bytes} bytes went in");
 
-    let operator = Operator::of(&cluster);
-    operator.eventually_says("ledger-admin cluster-status", 11, "disk space is low on nodes").await;
+    let line = "ledger-admin cluster-status";
+    refill_until_reported(&cluster, vault, line, "disk space is low on nodes").await;
     let line = "ledger-admin vault-status --namespace full --vault 1";
-    operator.eventually_says(line, 11, "WRITES UNAVAILABLE: disk space is low").await;
+    refill_until_reported(&cluster, vault, line, "WRITES UNAVAILABLE: disk space is low").await;
 
     // Everything except new data continues: reads, deletions, elections, restarts.
     cluster.assert_ready().await;

@@ -34,7 +34,7 @@ impl Operator {
     }
 
     /// Exit code, output, and error output.
-    fn runs(&self, line: &str) -> (i32, String, String) {
+    pub(super) fn runs(&self, line: &str) -> (i32, String, String) {
         let mut words = line.split(' ');
         let mut command = Command::new(self.folder.join(words.next().unwrap()));
         command.args(words).current_dir(&self.folder).env_clear();
