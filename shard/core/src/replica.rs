@@ -103,6 +103,8 @@ pub(crate) struct RaftReplica {
     pending: VecDeque<PendingEntry>,
     handed_out: u64,
     unpersisted: VecDeque<PendingReady>,
+    /// The hard state has changed since it was last persisted.
+    is_hard_state_dirty: bool,
     reads: Vec<WaitingRead>,
     round: Option<ReadRound>,
     rounds_started: u64,
@@ -394,11 +396,11 @@ impl RaftReplica {
         let from_raft = |entry| from_raft_entry(self.shard, entry);
         let entries: Vec<LogEntry> = ready.take_entries().into_iter().map(from_raft).collect();
         let delete = self.raw.mut_store().cache.append(&entries);
-        let hard_state =
-            ready.hs().map(|hs| HardState { term: hs.term, vote: hs.vote, commit: hs.commit });
-        if let Some(new) = hard_state {
+        if let Some(hs) = ready.hs() {
+            let new = HardState { term: hs.term, vote: hs.vote, commit: hs.commit };
             check_hard_state(self.raw.store().hard_state, new);
             self.raw.mut_store().hard_state = new;
+            self.is_hard_state_dirty = true;
         }
         let (number, must_sync) = (ready.number(), ready.must_sync());
         assert!(number > self.handed_out, "Readys are numbered in order (I2)");
@@ -408,7 +410,10 @@ impl RaftReplica {
         if !ready.snapshot().is_empty() {
             assert!(committed.is_empty() && !has_entries, "a snapshot is persisted alone (I3)");
             self.install(number, self.raw.store().hard_state, effects);
-        } else if hard_state.is_some() || has_entries {
+        } else if must_sync {
+            // A new commit index alone is not worth a write: it goes with the next entries, term or vote (trap 27).
+            let is_dirty = std::mem::take(&mut self.is_hard_state_dirty);
+            let hard_state = is_dirty.then_some(self.raw.store().hard_state);
             // Both in one effect, and so in one batch (I7).
             let shard = self.shard;
             self.outstanding_io += 1;

@@ -114,6 +114,7 @@ impl RaftReplica {
             pending: VecDeque::new(),
             handed_out: 0,
             unpersisted: VecDeque::new(),
+            is_hard_state_dirty: false,
             reads: Vec::new(),
             round: None,
             rounds_started: 0,
