@@ -247,7 +247,8 @@ impl Transport {
         F: Future<Output = Result<T, Failure>>,
     {
         let ask = |node: &Arc<Node>| {
-            let answer = tokio::time::timeout(limit, attempt(node.clone(), limit));
+            // Boxed: a gRPC call's future has kilobytes, and every enclosing future would embed and move two of them.
+            let answer = tokio::time::timeout(limit, Box::pin(attempt(node.clone(), limit)));
             async move { answer.await.unwrap_or(Err(Failure::TimedOut)) }
         };
         let mut first = pin!(ask(&node));

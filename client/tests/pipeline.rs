@@ -1,14 +1,16 @@
 //! Write pipelines over real streams.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::support::{
-    VAULT, config, connect, refusal, rejected, set, start, streamed, streamed_refusal, written,
+    Node, VAULT, config, connect, refusal, rejected, set, start, streamed, streamed_refusal,
+    written,
 };
 use ledger_client::{Client, ClientError, PipelineOptions, RejectionCode};
 use ledger_proto::v1;
-use ledger_types::limits::REQUEST_BYTES_MAX;
+use ledger_types::limits::{OPERATIONS_MAX, REQUEST_BYTES_MAX};
 use tonic::{Code, Status};
 
 /// The key that a write sets, parsed as a number.
@@ -268,4 +270,51 @@ async fn streamed_write_keeps_deadline_and_error_semantics() {
         expires_at: 0,
     }];
     assert!(client.write(VAULT, operations).await.is_err());
+}
+
+/// A client that sends every write on a stream, and a node that acknowledges them.
+async fn streaming_client() -> (Arc<Node>, Client) {
+    let (node, address) = start().await;
+    node.streamed.answer(|_, message| Ok(streamed(written(number_of(message)))));
+    let mut config = config(&[&address]);
+    config.stream_writes_from = 1;
+    (node, Client::connect(config).await.unwrap())
+}
+
+#[tokio::test]
+async fn write_with_too_many_operations_bypasses_shared_stream() {
+    let (node, client) = streaming_client().await;
+    node.writes.answer(|_, _| Err(Status::invalid_argument("too many operations")));
+    let operations = (0..=OPERATIONS_MAX).flat_map(|_| set("1")).collect();
+    client.write(VAULT, operations).await.unwrap_err();
+    assert_eq!(node.streams_opened.load(Ordering::SeqCst), 0);
+}
+
+#[tokio::test]
+async fn cancelled_write_is_not_sent_on_stream() {
+    let (node, client) = streaming_client().await;
+    // One poll queues the write; on this single-threaded runtime the stream's task has not run yet.
+    tokio::select! {
+        biased;
+        _ = client.write(VAULT, set("1")) => panic!("the write cannot complete without I/O"),
+        () = std::future::ready(()) => {}
+    }
+    assert_eq!(client.write(VAULT, set("2")).await.unwrap().height, 2);
+    assert_eq!(node.streamed.seen.lock().iter().map(number_of).collect::<Vec<_>>(), [2]);
+}
+
+#[tokio::test]
+async fn streamed_write_survives_shutdown_of_runtime_that_opened_stream() {
+    let (_node, client) = streaming_client().await;
+    let other = client.clone();
+    let write_on_own_runtime = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(other.write(VAULT, set("1"))).unwrap();
+    };
+    tokio::task::spawn_blocking(write_on_own_runtime).await.unwrap();
+    let write = tokio::time::timeout(Duration::from_secs(60), client.write(VAULT, set("2")));
+    assert_eq!(
+        write.await.expect("the write does not wait for the dead stream").unwrap().height,
+        2
+    );
 }

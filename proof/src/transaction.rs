@@ -85,7 +85,8 @@ pub struct Recovery {
 impl Transaction {
     /// The canonical bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
+        // Enough for a typical single write, which would otherwise reallocate six times.
+        let mut bytes = Vec::with_capacity(512);
         self.encode_into(&mut bytes);
         bytes
     }
