@@ -48,7 +48,7 @@ use tonic_health::pb::health_server::HealthServer;
 use super::not_offered;
 use super::reports::ReportService;
 use super::writes::write_stream::{METHOD as WRITE_STREAM, idle_time};
-use crate::api::service::Api;
+use crate::api::service::{Api, DataStream};
 use crate::cluster::command_service::CommandService;
 use crate::cluster::directory::ACCESS_UNKNOWN;
 use crate::context::{NodeContext, NodeSlot};
@@ -444,8 +444,9 @@ impl ServiceRouter {
         }
         // The other streams take their permits in their handlers.
         let client = ClientAddress::from(caller.address().ip());
-        let place =
-            is_reflection.then(|| self.api.acquire_data_permit(Some(client))).transpose()?;
+        let place = is_reflection
+            .then(|| self.api.acquire_data_permit(DataStream::Bulk, Some(client)))
+            .transpose()?;
         let ending = match path {
             // Some of its writes may not have a response yet.
             WRITE_STREAM => Failure::OutcomeUnknown,

@@ -15,7 +15,7 @@ use crate::config::RawConfig;
 use crate::context::{NodeContext, NodeSlot};
 use crate::error::Failure;
 use crate::limits::latest::Latest;
-use crate::listener::places::{ClientAddress, NoEligibleNode, Places, StreamPermit};
+use crate::listener::places::{ClientAddress, Places, StreamLimit, StreamPermit};
 use crate::membership::PeerState;
 use crate::metrics::RequestMetrics;
 use crate::routing::Call;
@@ -54,6 +54,13 @@ const REMOVALS_MAX: usize = 1;
 /// A client's share of the stream permits until the configuration is available.
 const CLIENT_SHARE_PERCENT_EARLY: usize = 25;
 
+/// The permit pool of a data stream. Each has [`DATA_STREAMS_PER_NODE_MAX`] permits.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DataStream {
+    Bulk,
+    Write,
+}
+
 /// The public services of one node. Cheap to clone.
 #[derive(Clone)]
 pub struct Api {
@@ -63,7 +70,10 @@ pub struct Api {
     tokens: Arc<OnceLock<PageTokens>>,
     pub(super) queues: Arc<Queues>,
     pub(super) watches: Places,
-    pub(super) data_streams: Places,
+    /// Imports, exports and server reflection.
+    bulk_streams: Places,
+    /// A separate pool: busy clients open write streams automatically, and must not lock out imports and exports.
+    write_streams: Places,
     pub(super) checks: Arc<Semaphore>,
     pub(super) snapshots: Arc<Semaphore>,
     pub(super) removals: Arc<Semaphore>,
@@ -79,7 +89,8 @@ impl Api {
     /// Creates the services of the node in `slot`, which may start later.
     pub fn new(slot: Arc<NodeSlot>, peers: Arc<PeerState>, metrics: &Arc<RequestMetrics>) -> Api {
         let watches = Places::new(WATCHES_PER_NODE_MAX, metrics.watches.clone());
-        let data_streams = Places::new(DATA_STREAMS_PER_NODE_MAX, metrics.data_streams.clone());
+        let data_streams = || Places::new(DATA_STREAMS_PER_NODE_MAX, metrics.data_streams.clone());
+        let (bulk_streams, write_streams) = (data_streams(), data_streams());
         let checks = Arc::new(Semaphore::new(CHECKS_MAX));
         let snapshots = Arc::new(Semaphore::new(SNAPSHOTS_MAX));
         let removals = Arc::new(Semaphore::new(REMOVALS_MAX));
@@ -90,7 +101,8 @@ impl Api {
             tokens: Arc::default(),
             queues: Arc::default(),
             watches,
-            data_streams,
+            bulk_streams,
+            write_streams,
             checks,
             snapshots,
             removals,
@@ -116,29 +128,33 @@ impl Api {
         &self.slot
     }
 
-    /// Takes a permit for a data stream on this node.
+    /// Takes a permit for a call's data stream on this node.
     pub(super) fn data_stream(
         &self,
+        kind: DataStream,
         call: &Call,
         client: ClientAddress,
     ) -> Result<StreamPermit, Failure> {
         // The forwarding node has counted it for its client.
-        self.acquire_data_permit(call.forwarder.is_none().then_some(client))
+        self.acquire_data_permit(kind, call.forwarder.is_none().then_some(client))
     }
 
     /// Takes a data stream permit for this client; `client` is `None` if another node has counted the stream.
     pub(super) fn acquire_data_permit(
         &self,
+        kind: DataStream,
         client: Option<ClientAddress>,
     ) -> Result<StreamPermit, Failure> {
+        let permits = match kind {
+            DataStream::Bulk => &self.bulk_streams,
+            DataStream::Write => &self.write_streams,
+        };
         let node_max = DATA_STREAMS_PER_NODE_MAX;
         let client_max = self.client_max(node_max);
         let client = client.filter(|_| client_max < node_max);
-        self.data_streams.take(client, client_max).map_err(|full| match full {
-            NoEligibleNode::Node => {
-                Failure::too_many_streams("data_streams_per_node_max", node_max)
-            }
-            NoEligibleNode::Client => {
+        permits.take(client, client_max).map_err(|full| match full {
+            StreamLimit::Node => Failure::too_many_streams("data_streams_per_node_max", node_max),
+            StreamLimit::Client => {
                 Failure::too_many_streams("data_streams_per_client_max", client_max)
             }
         })
@@ -152,10 +168,8 @@ impl Api {
         let (node_max, client_max) = (WATCHES_PER_NODE_MAX, self.client_max(WATCHES_PER_NODE_MAX));
         let client = client.filter(|_| client_max < node_max);
         self.watches.take(client, client_max).map_err(|full| match full {
-            NoEligibleNode::Node => Failure::too_many_watches("watches_per_node_max", node_max),
-            NoEligibleNode::Client => {
-                Failure::too_many_watches("watches_per_client_max", client_max)
-            }
+            StreamLimit::Node => Failure::too_many_watches("watches_per_node_max", node_max),
+            StreamLimit::Client => Failure::too_many_watches("watches_per_client_max", client_max),
         })
     }
 

@@ -52,7 +52,7 @@ pub(crate) fn is_from_local_host(extensions: &Extensions) -> bool {
 
 /// Why no permit is available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum NoEligibleNode {
+pub(crate) enum StreamLimit {
     /// The node's limit is reached.
     Node,
     /// The client's limit is reached.
@@ -77,11 +77,11 @@ impl Places {
         &self,
         client: Option<ClientAddress>,
         client_max: usize,
-    ) -> Result<StreamPermit, NoEligibleNode> {
+    ) -> Result<StreamPermit, StreamLimit> {
         let share = client.map(|client| self.clients.take(client, 1, client_max));
         let permit = match share {
-            Some(None) => Err(NoEligibleNode::Client),
-            _ => self.free.clone().try_acquire_owned().map_err(|_| NoEligibleNode::Node),
+            Some(None) => Err(StreamLimit::Client),
+            _ => self.free.clone().try_acquire_owned().map_err(|_| StreamLimit::Node),
         };
         let permit = permit.inspect_err(|_| self.metrics.refused.inc())?;
         let open = self.metrics.open.clone();
@@ -145,13 +145,13 @@ mod tests {
         let (greedy, other) = (Some(client("10.0.0.1")), Some(client("10.0.0.2")));
         let first = places.take(greedy, 2).unwrap();
         let _second = places.take(greedy, 2).unwrap();
-        assert_eq!(places.take(greedy, 2).unwrap_err(), NoEligibleNode::Client);
+        assert_eq!(places.take(greedy, 2).unwrap_err(), StreamLimit::Client);
         let _others = (places.take(other, 2).unwrap(), places.take(None, 2).unwrap());
-        assert_eq!(places.take(other, 2).unwrap_err(), NoEligibleNode::Node);
+        assert_eq!(places.take(other, 2).unwrap_err(), StreamLimit::Node);
         // A rejection due to the node's limit does not count against the client.
         drop(first);
         let _third = places.take(other, 2).unwrap();
-        assert_eq!(places.take(None, 2).unwrap_err(), NoEligibleNode::Node);
+        assert_eq!(places.take(None, 2).unwrap_err(), StreamLimit::Node);
         assert_eq!((metrics.open.get(), metrics.refused.get()), (4, 3));
     }
 

@@ -65,6 +65,15 @@ async fn watches_and_streams_are_limited_per_client() {
         let outgoing = ReceiverStream::new(outgoing);
         streams.push((requests, node.ledger().write_stream(outgoing).await.unwrap()));
     }
+    let refused = again.ledger().write_stream(tokio_stream::pending()).await.unwrap_err();
+    assert_limited(&refused, "TOO_MANY_STREAMS", "data_streams_per_client_max", streams_max);
+    // Write streams do not lock out the other kinds, which share a second pool.
+    let mut reflections = Vec::new();
+    for _ in 0..streams_max {
+        let (requests, outgoing) = mpsc::channel(1);
+        reflections
+            .push((requests, reflection(&node, ReceiverStream::new(outgoing)).await.unwrap()));
+    }
     let refused = again.ledger().export_bulk(naming(vault)).await.unwrap_err();
     assert_limited(&refused, "TOO_MANY_STREAMS", "data_streams_per_client_max", streams_max);
     let (_asks, outgoing) = mpsc::channel(1);

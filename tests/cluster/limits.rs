@@ -178,7 +178,7 @@ async fn open_stream(node: &Node) -> Result<WriteStream, Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_streams_are_limited_per_node() {
+async fn write_streams_are_limited_per_node_without_locking_out_bulk_transfers() {
     let cluster = Cluster::start_with(1, &[("LEDGER_CLIENT_SHARE_PERCENT", "100")]).await;
     let vault = cluster.vaults("streams", 1).await[0];
     let node = cluster.node(0);
@@ -190,12 +190,10 @@ async fn data_streams_are_limited_per_node() {
         let limit = "data_streams_per_node_max";
         assert_limited(status, "TOO_MANY_STREAMS", limit, DATA_STREAMS_PER_NODE_MAX);
     };
-    // All kinds of streams count together, other requests do not.
     assert_too_many(&open_stream(&node).await.unwrap_err());
-    let export = about::<v1::ExportBulkRequest>(vault);
-    assert_too_many(&node.ledger().export_bulk(export.clone()).await.unwrap_err());
-    let import = tokio_stream::once(begin(vault, "one more"));
-    assert_too_many(&node.ledger().import_bulk(import).await.unwrap_err());
+    // Imports and exports have their own permits, and unary requests need none.
+    node.ledger().export_bulk(about::<v1::ExportBulkRequest>(vault)).await.unwrap();
+    node.ledger().import_bulk(tokio_stream::once(begin(vault, "one more"))).await.unwrap();
     node.put(vault, "a", b"1").await.unwrap();
 
     // All of them work, and closing one frees its slot.
@@ -208,7 +206,7 @@ async fn data_streams_are_limited_per_node() {
     }
     streams.pop_first();
     eventually("the closed stream frees its slot", async || {
-        node.ledger().export_bulk(export.clone()).await.map(|_| ()).map_err(|status| why(&status))
+        open_stream(&node).await.map(|_| ()).map_err(|status| why(&status))
     })
     .await;
 }

@@ -53,8 +53,8 @@ pub const WATCHES_PER_NODE_MAX: usize = 2048;
 pub const STREAM_WRITES_MAX: usize = 1024;
 /// Bytes of the writes in progress on one write stream; a larger write is processed alone.
 pub const STREAM_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Open data streams of one node, such as imports, exports and write streams, including those that it forwards to
-/// another node.
+/// Open write streams of one node, and separately its open imports, exports and server reflection streams. Includes
+/// those that it forwards to another node.
 pub const DATA_STREAMS_PER_NODE_MAX: usize = 512;
 /// Idle timeout of a stream in milliseconds. A stream is idle if nothing arrived and nothing is in flight, or if its
 /// client is not reading.
@@ -72,7 +72,7 @@ pub const JOINS_PER_SECOND_MAX: u64 = 1;
 pub const UNKNOWN_NODES_MAX: usize = 64;
 
 const _: () = assert!(
-    WATCHES_PER_NODE_MAX + DATA_STREAMS_PER_NODE_MAX < STREAMS_PER_CONNECTION_MAX,
+    WATCHES_PER_NODE_MAX + 2 * DATA_STREAMS_PER_NODE_MAX < STREAMS_PER_CONNECTION_MAX,
     "streams must leave capacity for other requests"
 );
 const _: () = assert!(

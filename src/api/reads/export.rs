@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::lists::{wire_entity, wire_relationship};
 use super::page_token::{PageCursor, Query};
 use super::read::{blocking, expiry_time_ns};
-use crate::api::service::Api;
+use crate::api::service::{Api, DataStream};
 use crate::context::Stage;
 use crate::error::Failure;
 use crate::listener::answer_channel::{ResponseSender, answer_channel};
@@ -105,7 +105,7 @@ impl Api {
         let cursor = self.cursor(&call, &wanted.query(), &message.cursor)?;
         let position = cursor.map(Position::of).transpose()?;
         let freshness = freshness(&message, position.as_ref())?;
-        let place = self.data_stream(&call, ClientAddress::of(&extensions))?;
+        let place = self.data_stream(DataStream::Bulk, &call, ClientAddress::of(&extensions))?;
         match call.read_place(wanted.vault, freshness, 0).await? {
             ReadPlace::There(remote) => {
                 let answers = call

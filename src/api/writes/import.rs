@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::write::sequence_exhausted;
 use super::write::{command_body, place_for_write};
 use super::write_stream::idle_time;
-use crate::api::service::Api;
+use crate::api::service::{Api, DataStream};
 use crate::context::Stage;
 use crate::error::{Failure, of_transport};
 use crate::listener::places::{ClientAddress, ResponseStream, held};
@@ -55,7 +55,7 @@ impl Api {
         let (metadata, extensions, mut chunks) = request.into_parts();
         let call = Call::begin_stream(&self.slot, metadata, &extensions)?
             .until(Deadline::within(FIRST_MESSAGE_TIMEOUT));
-        let place = self.data_stream(&call, ClientAddress::of(&extensions))?;
+        let place = self.data_stream(DataStream::Bulk, &call, ClientAddress::of(&extensions))?;
         let remaining = call.deadline.check()?;
         let first = tokio::time::timeout(remaining, chunks.message()).await;
         let first = first.map_err(|_| Failure::Deadline)?;

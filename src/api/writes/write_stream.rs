@@ -23,7 +23,7 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::write::{answer_of, command_body};
-use crate::api::service::Api;
+use crate::api::service::{Api, DataStream};
 use crate::context::Stage;
 use crate::error::{Failure, of_transport};
 use crate::listener::places::{ClientAddress, ResponseStream, StreamPermit};
@@ -51,7 +51,7 @@ impl Api {
     ) -> Result<Response<WriteResponses>, Failure> {
         let (metadata, extensions, inbound) = request.into_parts();
         let call = Call::begin_stream(&self.slot, metadata, &extensions)?;
-        let place = self.data_stream(&call, ClientAddress::of(&extensions))?;
+        let place = self.data_stream(DataStream::Write, &call, ClientAddress::of(&extensions))?;
         let window = Window::of(&extensions);
         Ok(Response::new(Box::pin(WriteStream::new(self.clone(), call, inbound, (place, window)))))
     }

@@ -214,7 +214,9 @@ pub(in crate::cluster) async fn catch_up(
                 tokio::time::sleep(LEADER_PAUSE).await;
             }
             Err(refusal) => {
-                return Err(format!("the replica of shard {shard} failed to catch up: {refusal:?}"));
+                return Err(format!(
+                    "the replica of shard {shard} failed to catch up: {refusal:?}"
+                ));
             }
         }
     }
