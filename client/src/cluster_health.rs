@@ -441,7 +441,8 @@ mod tests {
     }
 
     #[track_caller]
-    fn assert_reported((code, headline): (u8, String), expected_code: u8, finding: &str) {
+    fn assert_reported(report: (u8, String), expected_code: u8, finding: &str) {
+        let (code, headline) = report;
         assert!(code == expected_code && headline.contains(finding), "{code}: {headline}");
         assert!(headline.ends_with("Do not stop a node."), "{headline}");
     }

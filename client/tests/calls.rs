@@ -230,12 +230,12 @@ async fn block_range_must_match_request() {
     };
     for fits in [&[3, 4, 5][..], &[3], &[]] {
         answer(fits);
-        let blocks = client.blocks(VAULT, (3, 5)).await.unwrap();
+        let blocks = client.blocks(VAULT, 3, 5).await.unwrap();
         assert!(blocks.iter().map(|block| block.header.height).eq(fits.iter().copied()));
     }
     for wrong in [&[3, 5][..], &[4], &[3, 4, 5, 6]] {
         answer(wrong);
-        let error = client.blocks(VAULT, (3, 5)).await.unwrap_err();
+        let error = client.blocks(VAULT, 3, 5).await.unwrap_err();
         assert!(matches!(error, ClientError::Malformed(_)), "{error}");
     }
 }

@@ -95,7 +95,7 @@ pub fn load(store: &Store, node: NodeId) -> Result<Boot, BootError> {
                 Err(error) => boot.hibernated.push(left_out(shard, &error)),
             }
         } else {
-            let log_bytes = log_bytes(store, shard, (head.first_index(), head.last_index()));
+            let log_bytes = log_bytes(store, shard, head.first_index(), head.last_index());
             boot.hibernated.push(head.into_status(log_bytes));
         }
     }
@@ -120,7 +120,7 @@ fn truncate_damaged_logs(store: &Store, node: NodeId, shards: &[ShardId]) -> Res
 fn lost_log(store: &Store, node: NodeId, shard: ShardId) -> Option<LostLog> {
     let view = StoreView::live(store);
     let is_readable = last_entry(store, shard).is_ok() && is_log_head_readable(&view, shard);
-    let lost = LostLog::new(&view, (node, shard), stored_promise(store, shard));
+    let lost = LostLog::new(&view, node, shard, stored_promise(store, shard));
     // Running out of memory or file descriptors is not corruption.
     let is_damaged = || {
         read_head(store, node, shard).is_err_and(|error| !is_transient_error(&error.to_string()))
@@ -159,11 +159,11 @@ pub(crate) fn read_head(
     shard: ShardId,
 ) -> Result<ShardHead, BootError> {
     let last_entry = last_entry(store, shard)?;
-    Ok(ShardHead::read(&StoreView::live(store), (node, shard), last_entry)?)
+    Ok(ShardHead::read(&StoreView::live(store), node, shard, last_entry)?)
 }
 
 /// Approximate size of entries `first..=last`.
-fn log_bytes(store: &Store, shard: ShardId, (first, last): (u64, u64)) -> u64 {
+fn log_bytes(store: &Store, shard: ShardId, first: u64, last: u64) -> u64 {
     let (from, to) = raft_entry_range(shard, first, last.saturating_add(1));
     store.approximate_bytes(Family::Raft, &from, &to)
 }
@@ -180,7 +180,7 @@ pub fn load_shard(store: &Store, node: NodeId, shard: ShardId) -> Result<Replica
     // An unapplied entry is unreadable.
     let promise = stored_promise(store, shard);
     let view = WatchedView::of(store);
-    let lost = LostLog::new(&view, (node, shard), promise);
+    let lost = LostLog::new(&view, node, shard, promise);
     view.check()?;
     let Some(lost) = lost else { return Err(reason.into()) };
     truncate_lost_logs(store, &[lost])?;
@@ -272,8 +272,8 @@ impl StateView for WatchedView<'_> {
 
 fn load_rows(store: &Store, node: NodeId, shard: ShardId) -> Result<ReplicaBoot, BootError> {
     let (view, last_entry) = (WatchedView::of(store), last_entry(store, shard)?);
-    let log_bytes = |first, last| log_bytes(store, shard, (first, last));
-    let loaded = load_replica(&view, (node, shard), last_entry, log_bytes);
+    let log_bytes = |first, last| log_bytes(store, shard, first, last);
+    let loaded = load_replica(&view, node, shard, last_entry, log_bytes);
     view.check()?;
     let LoadedReplica { record, log_start } = loaded?;
     if let Some(LogStart { hard_state, local, reason }) = log_start {

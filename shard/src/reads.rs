@@ -319,8 +319,7 @@ impl StateReader {
     /// Whether a relationship exists at the tip, and the tip's height.
     pub fn has_relationship(
         &self,
-        vault: VaultRef,
-        (resource, relation, subject): (&str, &str, &str),
+        vault: VaultRef, resource: &str, relation: &str, subject: &str,
     ) -> Result<(u64, bool), QueryError> {
         let key = StateKey::by_resource(resource, relation, subject);
         self.point_read(vault, |view| query::has_relationship(view, vault, &key))

@@ -38,8 +38,8 @@ pub(crate) fn load_shard(
         Err(reason @ ShardRowsError::Read(_)) => reason,
         loaded => return Ok((loaded?, false)),
     };
-    let lost = LostLog::new(disk, (node, shard), stored_promise(disk, shard)).ok_or(reason)?;
-    replace_log(disk, (shard, u64::MAX), &lost.hard_state, &lost.local);
+    let lost = LostLog::new(disk, node, shard, stored_promise(disk, shard)).ok_or(reason)?;
+    replace_log(disk, shard, u64::MAX, &lost.hard_state, &lost.local);
     disk.write([put(Family::Meta, promise_key(shard), lost.promise.encode())]);
     disk.sync();
     Ok((load_rows(disk, node, shard)?, true))
@@ -47,7 +47,7 @@ pub(crate) fn load_shard(
 
 fn load_rows(disk: &mut Disk, node: NodeId, shard: ShardId) -> Result<ReplicaBoot, ShardRowsError> {
     let (from, to) = raft_entry_range(shard, 0, u64::MAX);
-    let last_entry = disk.last_key(Family::Raft, (&from, &to))?;
+    let last_entry = disk.last_key(Family::Raft, &from, &to)?;
     let last_entry = last_entry.and_then(|key| raft_entry_index(&key));
     let log_bytes = |first, last: u64| {
         let (from, to) = raft_entry_range(shard, first, last + 1);
@@ -55,9 +55,9 @@ fn load_rows(disk: &mut Disk, node: NodeId, shard: ShardId) -> Result<ReplicaBoo
         applied.map(|(key, value)| (key.len() + value.len()) as u64).sum()
     };
     let LoadedReplica { record, log_start } =
-        load_replica(disk, (node, shard), last_entry, log_bytes)?;
+        load_replica(disk, node, shard, last_entry, log_bytes)?;
     if let Some(LogStart { hard_state, local, .. }) = log_start {
-        replace_log(disk, (shard, local.truncated_index + 1), &hard_state, &local);
+        replace_log(disk, shard, local.truncated_index + 1, &hard_state, &local);
         disk.sync();
     }
     Ok(record)
@@ -65,8 +65,7 @@ fn load_rows(disk: &mut Disk, node: NodeId, shard: ShardId) -> Result<ReplicaBoo
 
 /// Replaces all rows of a log before an entry.
 pub(crate) fn replace_log(
-    disk: &mut Disk,
-    (shard, first): (ShardId, u64),
+    disk: &mut Disk, shard: ShardId, first: u64,
     hard_state: &HardState,
     local: &LocalState,
 ) {
@@ -87,7 +86,7 @@ pub(crate) fn stored_promise(disk: &Disk, shard: ShardId) -> PromiseRow {
 /// The term and index of a log's last entry, even if truncated; `None` if it is unreadable.
 pub(crate) fn last_entry(disk: &Disk, shard: ShardId) -> Option<(u64, u64)> {
     let (from, to) = raft_entry_range(shard, 0, u64::MAX);
-    if let Some(key) = disk.last_key(Family::Raft, (&from, &to)).ok()? {
+    if let Some(key) = disk.last_key(Family::Raft, &from, &to).ok()? {
         let row = disk.get(Family::Raft, &key).ok()??;
         let index = raft_entry_index(&key)?;
         return Some((decode_raft_entry(index, &row).ok()?.term, index));

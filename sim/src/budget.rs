@@ -57,12 +57,12 @@ impl World {
                     || plan.is_lost(place);
                 !is_needed
                     && (!plan.members.contains_key(&place)
-                        || self.survives(plan, (place, Part::Node)))
+                        || self.survives(plan, place, Part::Node))
             })
     }
 
     /// True if this row may be corrupted now.
-    pub(crate) fn may_damage(&self, place: usize, (family, key): (Family, &[u8])) -> bool {
+    pub(crate) fn may_damage(&self, place: usize, family: Family, key: &[u8]) -> bool {
         let (shard, part) = self.part_at(place, family, key);
         let Some(plan) = self.plan_of(shard) else {
             // Corrupt leftovers of a removed shard could fail a node that restarts before deleting them.
@@ -85,12 +85,12 @@ impl World {
             // If the fatal corruption is deleted before it is read, the replica keeps running without its state.
             true => {
                 let lives_on = part == Part::State && is_member;
-                self.may_lose(place) && (!lives_on || self.survives(plan, (place, part)))
+                self.may_lose(place) && (!lives_on || self.survives(plan, place, part))
             }
             // A node that restarts before deleting a removed replica may fail to start because of that replica's log.
             false if !is_member => part == Part::State,
             false if part == Part::Log && is_leaving(plan, place) => false,
-            false => self.survives(plan, (place, part)),
+            false => self.survives(plan, place, part),
         }
     }
 
@@ -100,7 +100,7 @@ impl World {
     /// replica, and one intact replica has all committed entries (`docs/decisions/0024-damaged-replicas.md`). No
     /// replica without state may have later entries: after a restart it does not know the voters, so it could not lead,
     /// and would reject every other candidate.
-    fn survives(&self, plan: &ShardPlan, (place, part): (usize, Part)) -> bool {
+    fn survives(&self, plan: &ShardPlan, place: usize, part: Part) -> bool {
         if self.is_resizing(plan) {
             return false;
         }
@@ -143,11 +143,11 @@ impl World {
     /// disk.
     pub(crate) fn may_crash(&self, place: usize, kept: usize) -> bool {
         let mut plans = self.plans.iter().filter(|plan| plan.members.contains_key(&place));
-        plans.all(|plan| self.can_elect(plan, (place, kept)))
+        plans.all(|plan| self.can_elect(plan, place, kept))
     }
 
     /// True if a shard can elect a leader after such a crash.
-    fn can_elect(&self, plan: &ShardPlan, (place, kept): (usize, usize)) -> bool {
+    fn can_elect(&self, plan: &ShardPlan, place: usize, kept: usize) -> bool {
         let shard = plan.shard;
         let present = plan.members.keys().copied().filter(|&there| !self.is_gone(plan, there));
         let (aware, unaware): (Vec<usize>, Vec<usize>) =
@@ -325,9 +325,9 @@ mod tests {
             let &[first, second, _] = &members[..] else { panic!("three members: {members:?}") };
             harm(&mut world, first);
             let row = shard_row_key(SHARD);
-            assert!(world.may_damage(second, (Family::Vaults, &row)), "{why}, and one is intact");
+            assert!(world.may_damage(second, Family::Vaults, &row), "{why}, and one is intact");
             damage_state(&mut world, second, SHARD);
-            assert!(!world.may_damage(first, (Family::Vaults, &row)), "{why}, but not yet gone");
+            assert!(!world.may_damage(first, Family::Vaults, &row), "{why}, but not yet gone");
         }
     }
 

@@ -47,8 +47,7 @@ impl World {
     /// Records that a replica was removed, and that its node must destroy it.
     pub(crate) fn write_tombstone(
         &mut self,
-        shard: ShardId,
-        (place, replica_id): (usize, ReplicaId),
+        shard: ShardId, place: usize, replica_id: ReplicaId,
     ) {
         let (node, ended) = (self.nodes[place].id, StoppedReplica { shard, replica_id });
         self.removed.tombstones.push(Tombstone { place, node, ended });
@@ -120,8 +119,8 @@ impl World {
             self.slow_work(place, Work::Destroy { ended, is_marked: true });
         }
         if self.phase == Phase::Faults && self.disks.hits(CRASHES) {
-            let drawn = (1 + self.disks.below(1_000_000), self.disks.below(u64::MAX));
-            self.crash_for(place, drawn, false);
+            let (for_us, pick) = (1 + self.disks.below(1_000_000), self.disks.below(u64::MAX));
+            self.crash_for(place, for_us, pick, false);
         }
     }
 

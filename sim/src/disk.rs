@@ -142,8 +142,7 @@ impl Disk {
     /// The last key of a range. Returns an error if its row is corrupt.
     pub(crate) fn last_key(
         &self,
-        family: Family,
-        (from, to): (&[u8], &[u8]),
+        family: Family, from: &[u8], to: &[u8],
     ) -> Result<Option<Vec<u8>>, ReadFault> {
         let Some((key, _)) = self.range(family, from, to).next_back() else { return Ok(None) };
         self.check(family, key)?;
@@ -263,7 +262,7 @@ mod tests {
         let (family, key) = disk.any_row(&Family::ALL, 3).unwrap();
         disk.damage(family, key);
         assert!(disk.is_damaged());
-        assert_eq!(disk.last_key(Family::Raft, (&[0], &[9])), Err(DAMAGE));
+        assert_eq!(disk.last_key(Family::Raft, &[0], &[9]), Err(DAMAGE));
         assert_eq!(disk.get(Family::Raft, &[1]), Ok(Some(vec![1])));
         assert_eq!(disk.get(Family::Raft, &[2]), Err(DAMAGE));
         assert!(disk.scan(Family::Raft, &[0], &[9], &mut |_, _| true).is_err());

@@ -107,11 +107,11 @@ impl World {
                 true
             }
             Fault::Crash | Fault::Torn => {
-                self.crash_for(place, (for_us, pick), fault == Fault::Torn)
+                self.crash_for(place, for_us, pick, fault == Fault::Torn)
             }
             Fault::CrashAll => {
                 let places = 0..self.nodes.len();
-                places.filter(|&place| self.crash_for(place, (for_us, pick), false)).count() > 0
+                places.filter(|&place| self.crash_for(place, for_us, pick, false)).count() > 0
             }
             Fault::Pause => {
                 self.nodes[place].pauses += 1;
@@ -261,8 +261,7 @@ impl World {
     /// would not survive. The batch being written may be torn.
     pub(crate) fn crash_for(
         &mut self,
-        place: usize,
-        (for_us, pick): (u64, u64),
+        place: usize, for_us: u64, pick: u64,
         is_torn: bool,
     ) -> bool {
         if self.nodes[place].process.is_none() {
@@ -317,7 +316,7 @@ impl World {
         let Some((family, key)) = self.nodes[place].disk.any_row(families, pick / 3) else {
             return false;
         };
-        if self.nodes[place].is_lost || !self.may_damage(place, (family, &key)) {
+        if self.nodes[place].is_lost || !self.may_damage(place, family, &key) {
             return false;
         }
         let (shard, part) = self.part_at(place, family, &key);

@@ -117,7 +117,7 @@ impl World {
             _ => members[trouble.other as usize % members.len()].replica_id,
         };
         let lie = random_forgery(trouble.pick, &status);
-        self.deliver_forged(place, (NodeId(number), from), &status, lie)
+        self.deliver_forged(place, NodeId(number), from, &status, lie)
     }
 
     /// A member sends a forged message: in another member's name, or about something that it may not decide.
@@ -131,7 +131,7 @@ impl World {
         let other = others[(trouble.other as usize + 1) % others.len()];
         if other.replica_id != liar.replica_id && trouble.pick.is_multiple_of(2) {
             let lie = random_forgery(trouble.pick / 2, &status);
-            return self.deliver_forged(place, (liar.node, other.replica_id), &status, lie);
+            return self.deliver_forged(place, liar.node, other.replica_id, &status, lie);
         }
         let (term, last) = (status.term, status.last_index);
         // A leader may decide on a transfer, even if the receiver has not heard from it lately.
@@ -158,7 +158,7 @@ impl World {
                 WireMessage { kind, term: LATER_TERM, index, ..WireMessage::default() }
             }
         };
-        self.deliver_forged(place, (liar.node, liar.replica_id), &status, lie)
+        self.deliver_forged(place, liar.node, liar.replica_id, &status, lie)
     }
 
     /// Replays an old message, from a removed member if there is one.
@@ -188,8 +188,7 @@ impl World {
 
     fn deliver_forged(
         &mut self,
-        place: usize,
-        (node, from): (NodeId, ReplicaId),
+        place: usize, node: NodeId, from: ReplicaId,
         status: &ReplicaStatus,
         lie: WireMessage,
     ) -> bool {
@@ -228,7 +227,7 @@ fn random_forgery(pick: u64, status: &ReplicaStatus) -> WireMessage {
 /// An append after the end of a replica's log that claims to be committed.
 fn append(status: &ReplicaStatus, term: u64, data: &[u8]) -> WireMessage {
     let (index, data) = (status.last_index + 1, data.to_vec());
-    let checksum = entry_checksum(status.shard, (index, term), EntryKind::Normal, &data);
+    let checksum = entry_checksum(status.shard, index, term, EntryKind::Normal, &data);
     WireMessage {
         kind: APPEND,
         term,

@@ -84,7 +84,7 @@ impl Plan {
             if stored(vault)?.is_some_and(|stored| is_kept(&stored, &row, kind)) {
                 continue;
             }
-            match later_owner_of_corrupt(disk, (shard, vault), row.owner_epoch) {
+            match later_owner_of_corrupt(disk, shard, vault, row.owner_epoch) {
                 Some(other) => plan.left.insert(other),
                 None => plan.taken.insert(vault),
             };
@@ -98,7 +98,7 @@ impl Plan {
                 continue;
             }
             let is_ours = stored(vault)?.is_none_or(|row| row.owner == shard);
-            if let Some(other) = later_owner_of_corrupt(disk, (shard, vault), epoch) {
+            if let Some(other) = later_owner_of_corrupt(disk, shard, vault, epoch) {
                 plan.left.insert(other);
             } else if is_ours {
                 plan.dropped.insert(vault);
@@ -121,8 +121,7 @@ fn is_kept(stored: &VaultRow, row: &VaultRow, kind: Kind) -> bool {
 
 /// The other local shard that has owned a vault since an epoch later than `epoch`, if the vault's own row is corrupt.
 fn later_owner_of_corrupt(
-    disk: &Disk,
-    (shard, vault): (ShardId, VaultRef),
+    disk: &Disk, shard: ShardId, vault: VaultRef,
     epoch: OwnerEpoch,
 ) -> Option<ShardId> {
     disk.get(Family::Vaults, &vault_row_key(vault)).err()?;

@@ -151,7 +151,7 @@ impl World {
         let away = self.spare_place(self.plans[number].shard, lost).filter(|_| moves_away);
         let place = away.unwrap_or(lost);
         self.counts.moved += u64::from(away.is_some());
-        self.place_replica(number, (place, new), Some((old, node)));
+        self.place_replica(number, place, new, Some((old, node)));
         self.plans[number].change =
             Some(Change::Replace { old: (lost, old), new, place, lost: Some(node) });
     }
@@ -169,7 +169,7 @@ impl World {
         }
         let Some(place) = self.spare_place(plan.shard, near) else { return false };
         let new = self.new_replica_id();
-        self.place_replica(number, (place, new), None);
+        self.place_replica(number, place, new, None);
         self.plans[number].change = Some(Change::Learn { new, place });
         true
     }
@@ -186,7 +186,7 @@ impl World {
         let old = behind.or_else(|| members().next()).expect("a shard has members");
         let Some(place) = self.spare_place(plan.shard, near) else { return false };
         let new = self.new_replica_id();
-        self.place_replica(number, (place, new), None);
+        self.place_replica(number, place, new, None);
         self.plans[number].change = Some(Change::Replace { old, new, place, lost: None });
         self.counts.moved_alive += 1;
         true
@@ -210,8 +210,7 @@ impl World {
     /// gone, with that node.
     pub(crate) fn place_replica(
         &mut self,
-        number: usize,
-        (place, new): (usize, ReplicaId),
+        number: usize, place: usize, new: ReplicaId,
         lost: Option<(ReplicaId, NodeId)>,
     ) {
         let joining = Replica { replica_id: new, node: self.nodes[place].id };
@@ -284,13 +283,13 @@ impl World {
                 plan.members.remove(&old.0);
                 plan.members.insert(place, new);
                 if lost.is_none() {
-                    self.write_tombstone(shard, old);
+                    self.write_tombstone(shard, old.0, old.1);
                 }
             }
             Change::Learn { new, place } => plan.learner = Some((place, new)),
             Change::Unlearn { .. } => {
-                let learner = plan.learner.take().expect("it was removed");
-                self.write_tombstone(shard, learner);
+                let (place, learner) = plan.learner.take().expect("it was removed");
+                self.write_tombstone(shard, place, learner);
             }
             Change::Resize => unreachable!("a resize ends with a command"),
         }

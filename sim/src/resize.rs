@@ -218,7 +218,7 @@ impl World {
             let place = self.places[&node];
             let resize = self.resizes.get_mut(&shard).expect("it was just there");
             resize.places.insert(replica_id, place);
-            self.place_replica(number, (place, replica_id), None);
+            self.place_replica(number, place, replica_id, None);
         }
         true
     }
@@ -309,7 +309,7 @@ impl World {
         plan.members = members.into_iter().collect();
         plan.change = None;
         let shard = plan.shard;
-        left.into_iter().for_each(|one| self.write_tombstone(shard, one));
+        left.into_iter().for_each(|(place, id)| self.write_tombstone(shard, place, id));
         self.counts.changes_done += 1;
         self.counts.resized += 1;
     }

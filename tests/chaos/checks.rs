@@ -40,7 +40,7 @@ pub(crate) async fn check(recorder: &Recorder, copies: &Copies) -> Vec<(&'static
     for (&vault, (tip, replicas)) in copies {
         for replica in replicas {
             blocks_read += tip.height + 1;
-            check_chain(recorder, &operations, replica, (vault, tip)).await;
+            check_chain(recorder, &operations, replica, vault, tip).await;
         }
     }
     checks.push(("blocks read back", blocks_read));
@@ -53,8 +53,7 @@ pub(crate) async fn check(recorder: &Recorder, copies: &Copies) -> Vec<(&'static
 async fn check_chain(
     recorder: &Recorder,
     operations: &[Operation],
-    replica: &Replica,
-    (vault, tip): (VaultRef, &Tip),
+    replica: &Replica, vault: VaultRef, tip: &Tip,
 ) {
     let chain = match Chain::read(replica, vault, tip.height).await {
         Ok(chain) => chain,

@@ -99,8 +99,7 @@ impl Elasticity {
     /// Starts a change, which continues in the background.
     pub(crate) async fn begin(
         &mut self,
-        nodes: &mut Nodes,
-        (kind, place): (Kind, usize),
+        nodes: &mut Nodes, kind: Kind, place: usize,
         random: &mut StdRng,
     ) {
         match kind {
@@ -133,7 +132,7 @@ impl Elasticity {
             _ => {
                 let client = self.client.with_deadline(LONG_CALL_MAX);
                 let random = StdRng::seed_from_u64(random.random());
-                self.tasks.spawn(change((client, self.recorder.clone()), kind, random));
+                self.tasks.spawn(change(client, self.recorder.clone(), kind, random));
             }
         }
     }

@@ -194,7 +194,7 @@ impl Faults {
             Kind::PowerCut => nodes.cut_power(),
             Kind::Flap => self.flap(nodes, victim).await,
             kind if kind.is_elastic() => {
-                self.elasticity.begin(nodes, (kind, victim), &mut self.random).await;
+                self.elasticity.begin(nodes, kind, victim, &mut self.random).await;
             }
             _ => self.harm_network(nodes, kind, victim),
         }
@@ -203,7 +203,7 @@ impl Faults {
     async fn step_between_attempts(&mut self, nodes: &mut Nodes) {
         let shard = self.random.random_range(DATA_SHARDS);
         let step_ms = STEPS_MS[self.random.random_range(0..STEPS_MS.len())];
-        let successor = step_between_attempts(nodes, &self.client, (shard, step_ms)).await;
+        let successor = step_between_attempts(nodes, &self.client, shard, step_ms).await;
         if let Some(successor) = successor {
             self.steps_ns.push(self.recorder.now_ns());
             self.note(format!("the clock of node {successor} steps by {step_ms} ms"));
@@ -227,7 +227,7 @@ impl Faults {
         };
         for from in 0..nodes.places() {
             for to in (0..nodes.places()).filter(|to| *to != from) {
-                let flow = flow(kind, victim, (from, to), shape);
+                let flow = flow(kind, victim, from, to, shape);
                 nodes.set_flow(from, to, flow.expect("a fault of the network"));
             }
         }
@@ -286,7 +286,7 @@ impl Faults {
 }
 
 /// The effect of a fault on traffic from one node to another; `None` if it is not a network fault.
-fn flow(kind: Kind, victim: usize, (from, to): (usize, usize), shape: Shape) -> Option<Flow> {
+fn flow(kind: Kind, victim: usize, from: usize, to: usize, shape: Shape) -> Option<Flow> {
     let meets = |harmed: bool, flow: Flow| Some(if harmed { flow } else { Flow::Pass });
     let touches = from == victim || to == victim;
     match kind {
@@ -315,7 +315,7 @@ fn is_same(one: Kind, other: Kind) -> bool {
 }
 
 fn is_network(kind: Kind) -> bool {
-    flow(kind, 0, (0, 1), Shape::default()).is_some()
+    flow(kind, 0, 0, 1, Shape::default()).is_some()
 }
 
 #[cfg(test)]
@@ -328,7 +328,7 @@ mod tests {
         let pairs = (0..NODES).flat_map(|from| (0..NODES).map(move |to| (from, to)));
         let pairs = pairs.filter(|(from, to)| from != to);
         let shape = Shape::default();
-        pairs.filter(|pair| flow(kind, victim, *pair, shape) != Some(Flow::Pass)).collect()
+        pairs.filter(|&(from, to)| flow(kind, victim, from, to, shape) != Some(Flow::Pass)).collect()
     }
 
     #[test]

@@ -212,7 +212,7 @@ impl Mover {
         let (begun, before) = (Instant::now(), self.disturbances.load(Ordering::SeqCst));
         loop {
             let from_ns = self.recorder.now_ns();
-            let moved = self.client.move_vaults(&self.vaults, shard, (false, Some(PAUSE_MAX_MS)));
+            let moved = self.client.move_vaults(&self.vaults, shard, false, Some(PAUSE_MAX_MS));
             let obstacle = match moved.await {
                 Ok(VaultMove { obstacle: None, duration_ms, .. }) => {
                     let after = self.disturbances.load(Ordering::SeqCst);
@@ -238,8 +238,7 @@ impl Mover {
 /// Injects a fault after every few moves until all moves are done, and prints progress. Returns the fault counts by
 /// kind.
 async fn disturb(
-    nodes: &mut Nodes,
-    (mover, moving): (&Mover, &JoinHandle<()>),
+    nodes: &mut Nodes, mover: &Mover, moving: &JoinHandle<()>,
     progress: &mut Progress,
     seed: u64,
 ) -> BTreeMap<Kind, u32> {
@@ -307,8 +306,7 @@ async fn converge_after_expiry(nodes: &Nodes, vaults: &[VaultRef]) -> Result<Cop
 
 /// Checks the recorded history. Returns the name and item count of each check.
 async fn check_round(
-    nodes: &Nodes,
-    (recorder, vaults): (&Recorder, &[VaultRef]),
+    nodes: &Nodes, recorder: &Recorder, vaults: &[VaultRef],
     mut witnesses: Witnesses,
 ) -> Vec<(&'static str, u64)> {
     witnesses.finish_polling().await;
@@ -324,7 +322,7 @@ async fn check_round(
 }
 
 /// Moves new vaults `count` times with occasional faults. Fails if clients observe anything other than a stall.
-async fn round(nodes: &mut Nodes, progress: &mut Progress, (count, seed): (usize, u64)) {
+async fn round(nodes: &mut Nodes, progress: &mut Progress, count: usize, seed: u64) {
     let (recorder, measured) = (Arc::new(Recorder::new()), Arc::new(Measured::default()));
     let addresses = nodes.addresses();
     let client = sdk_client(&addresses, "hand-over").with_deadline(ANSWER_MAX);
@@ -342,11 +340,11 @@ async fn round(nodes: &mut Nodes, progress: &mut Progress, (count, seed): (usize
     }
     let load = Load::new(recorder.clone(), vaults.clone(), addresses);
     let folder = nodes.folder().to_owned();
-    let witnesses = Witnesses::start(&load, &nodes.replicas(), &folder, (seed, false));
+    let witnesses = Witnesses::start(&load, &nodes.replicas(), &folder, seed, false);
     let writers = start_writers(&load, &measured);
     let removing = tokio::spawn(remove_expired(client, recorder.clone(), vaults.clone()));
     let moving = tokio::spawn(mover.clone().run(count));
-    let faults = disturb(nodes, (&mover, &moving), progress, seed).await;
+    let faults = disturb(nodes, &mover, &moving, progress, seed).await;
     moving.await.unwrap();
     // On a fast machine, all moves finish before the first entity expires.
     while !has_removed(&recorder) && recorder.elapsed() < ANSWER_MAX {
@@ -357,7 +355,7 @@ async fn round(nodes: &mut Nodes, progress: &mut Progress, (count, seed): (usize
     removing.await.unwrap();
     writers.join_all().await;
     progress.add(&measured, faults.values().sum());
-    let checks = check_round(nodes, (&recorder, &vaults), witnesses).await;
+    let checks = check_round(nodes, &recorder, &vaults, witnesses).await;
     // A failure of this move is recorded as a violation.
     mover.hand_over(RESTING_SHARD).await;
     let report = Report::of(&recorder, MIX.name, seed, time);
@@ -382,7 +380,7 @@ async fn hand_over(count: usize, mut seed: u64) {
     let mut nodes = Nodes::start(server_program(), false, false).await;
     let mut progress = Progress::begin(count);
     for moves in rounds(count) {
-        round(&mut nodes, &mut progress, (moves, seed)).await;
+        round(&mut nodes, &mut progress, moves, seed).await;
         seed = seed.wrapping_add(1);
     }
 }

@@ -90,7 +90,7 @@ impl Network {
     }
 
     /// Sets how traffic from one node to another is treated.
-    pub(crate) fn set(&mut self, (from, to): (usize, usize), flow: Flow) {
+    pub(crate) fn set(&mut self, from: usize, to: usize, flow: Flow) {
         match self {
             Network::Proxies { flows, .. } => {
                 flows[&(from, to)].send_replace(flow);

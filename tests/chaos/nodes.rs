@@ -116,7 +116,7 @@ impl Nodes {
             }
         }
         let network = Network::proxies(&mut specs).await;
-        let mut nodes = Nodes::found(specs, network, on_disks, (folder, slot)).await;
+        let mut nodes = Nodes::found(specs, network, on_disks, folder, slot).await;
         // The initial members may leave later, so every node needs all addresses.
         for node in &mut nodes.nodes {
             node.server.spec_mut().peers.clone_from(&everybody);
@@ -130,14 +130,13 @@ impl Nodes {
         let folder = tempfile::tempdir().unwrap();
         let mut specs = process::plan(binary, folder.path(), NODES).unwrap();
         let network = Network::namespaces(&mut specs, folder.path());
-        Nodes::found(specs, network, false, (folder, slot)).await
+        Nodes::found(specs, network, false, folder, slot).await
     }
 
     async fn found(
         specs: Vec<ServerSpec>,
         network: Network,
-        on_disks: bool,
-        (folder, slot): (TempDir, SemaphorePermit<'static>),
+        on_disks: bool, folder: TempDir, slot: SemaphorePermit<'static>,
     ) -> Nodes {
         let (mut nodes, mut disks) = (Vec::new(), Vec::new());
         for (number, mut spec) in specs.into_iter().enumerate() {
@@ -326,7 +325,7 @@ impl Nodes {
     }
 
     pub(crate) fn set_flow(&mut self, from: usize, to: usize, flow: Flow) {
-        self.network.set((from, to), flow);
+        self.network.set(from, to, flow);
     }
 
     pub(crate) fn set_all_flows(&mut self, flow: Flow) {

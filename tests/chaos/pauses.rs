@@ -53,7 +53,7 @@ impl Measured {
 }
 
 /// The duration of the longest write that overlaps a span. The writes are sorted and do not overlap each other.
-fn longest_wait(writes: &[Span], (from_ns, to_ns): Span) -> u64 {
+fn longest_wait(writes: &[Span], from_ns: u64, to_ns: u64) -> u64 {
     let first = writes.partition_point(|(_, ended_ns)| *ended_ns <= from_ns);
     let during = writes[first..].iter().take_while(|(begun_ns, _)| *begun_ns < to_ns);
     during.map(|(begun_ns, ended_ns)| ended_ns - begun_ns).max().unwrap_or(0)
@@ -97,7 +97,7 @@ impl Figures {
             .writes
             .extend(writes.iter().flatten().map(|(begun_ns, ended_ns)| ended_ns - begun_ns));
         for HandOver { span, recorded, is_disturbed } in measured.hand_overs.lock().iter() {
-            let waits = writes.iter().map(|writes| longest_wait(writes, *span));
+            let waits = writes.iter().map(|writes| longest_wait(writes, span.0, span.1));
             let pause = waits.max().unwrap_or(0);
             if *is_disturbed {
                 figures.disturbed_pauses.push(pause);
@@ -178,11 +178,11 @@ mod tests {
     #[test]
     fn pause_is_longest_write_overlapping_a_move() {
         let writes = [(0, 10), (10, 90), (90, 100), (100, 140)];
-        assert_eq!(longest_wait(&writes, (91, 99)), 10);
-        assert_eq!(longest_wait(&writes, (50, 95)), 80);
-        assert_eq!(longest_wait(&writes, (90, 100)), 10, "adjacent writes do not overlap the span");
-        assert_eq!(longest_wait(&writes, (140, 200)), 0);
-        assert_eq!(longest_wait(&[], (0, 1)), 0);
+        assert_eq!(longest_wait(&writes, 91, 99), 10);
+        assert_eq!(longest_wait(&writes, 50, 95), 80);
+        assert_eq!(longest_wait(&writes, 90, 100), 10, "adjacent writes do not overlap the span");
+        assert_eq!(longest_wait(&writes, 140, 200), 0);
+        assert_eq!(longest_wait(&[], 0, 1), 0);
     }
 
     #[test]

@@ -97,7 +97,7 @@ async fn round(nodes: &mut Nodes, plan: Plan, recorder: Arc<Recorder>) -> Report
     let folder = nodes.folder().to_owned();
     let clocks_are_wrong = mix.kinds.iter().any(|(kind, _)| kind.affects_clocks());
     let mut clients = load.start(seed);
-    let mut witnesses = Witnesses::start(&load, &replicas, &folder, (seed, clocks_are_wrong));
+    let mut witnesses = Witnesses::start(&load, &replicas, &folder, seed, clocks_are_wrong);
     tokio::time::sleep(CALM).await;
 
     let random = StdRng::seed_from_u64(seed);
@@ -107,7 +107,7 @@ async fn round(nodes: &mut Nodes, plan: Plan, recorder: Arc<Recorder>) -> Report
     let time = recorder.elapsed() - begun;
 
     recorder.note("stopped injecting faults");
-    let healed_after = heal(nodes, &client, &vaults, (&mut faults, &recorder)).await;
+    let healed_after = heal(nodes, &client, &vaults, &mut faults, &recorder).await;
     recorder.stop();
     while let Some(ended) = clients.join_next().await {
         ended.unwrap();
@@ -148,8 +148,7 @@ async fn round(nodes: &mut Nodes, plan: Plan, recorder: Arc<Recorder>) -> Report
 async fn heal(
     nodes: &mut Nodes,
     client: &Client,
-    vaults: &[VaultRef],
-    (faults, recorder): (&mut Faults, &Recorder),
+    vaults: &[VaultRef], faults: &mut Faults, recorder: &Recorder,
 ) -> Duration {
     let begun = Instant::now();
     let mut ready = nodes.wait_ready().await;

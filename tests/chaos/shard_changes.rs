@@ -22,8 +22,7 @@ const SHARDS_MAX: usize = 8;
 const CHANGE_MAX: Duration = Duration::from_secs(60);
 
 /// Attempts one change and records the outcome.
-pub(crate) async fn change(
-    (client, recorder): (Client, Arc<Recorder>),
+pub(crate) async fn change(client: Client, recorder: Arc<Recorder>,
     kind: Kind,
     mut random: StdRng,
 ) {
@@ -83,7 +82,7 @@ async fn shuffle(client: &Client, random: &mut StdRng) -> Result<String, String>
 
 async fn hand_over(client: &Client, vaults: &[VaultRef], target: ShardId) -> Result<(), String> {
     for group in vaults.chunks(VAULTS_AT_ONCE) {
-        let moved = client.move_vaults(group, target, (false, Some(PAUSE_MAX_MS))).await;
+        let moved = client.move_vaults(group, target, false, Some(PAUSE_MAX_MS)).await;
         let moved = moved.map_err(text)?;
         if let Some(obstacle) = moved.obstacle {
             return Err(obstacle);

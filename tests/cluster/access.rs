@@ -231,7 +231,7 @@ async fn assert_writer_is_limited_to_its_vault(cluster: &Cluster, own: VaultRef,
             }
         }
         assert_eq!(refusals, [(2, "NOT_PERMITTED".to_owned())]);
-        let [begin, _] = import_of(other, "import", (1, "", b""));
+        let [begin, _] = import_of(other, "import", 1, "", b"");
         let refused = node.ledger().import_bulk(tokio_stream::once(begin)).await;
         assert_refused(refused, Code::PermissionDenied, "NOT_PERMITTED");
     }

@@ -204,8 +204,7 @@ where
 /// Restores one vault, with its history, into the new cluster. The others can be restored later although it is in use.
 async fn restore_single_vault_first(
     tool: &Tool,
-    client: &Client,
-    (vault, expected): (VaultRef, &Held),
+    client: &Client, vault: VaultRef, expected: &Held,
 ) {
     let restore = format!("snapshot restore backups/all.tar.gz -n acme -v {}", vault.vault);
     let restored = tool.json(&restore);
@@ -266,8 +265,7 @@ async fn kill_during_restore_as_copy(
 /// restores the rest.
 async fn kill_during_in_place_restore(
     tool: &Tool,
-    client: &Client,
-    (vault, before): (VaultRef, &Held),
+    client: &Client, vault: VaultRef, before: &Held,
 ) {
     let wrong = |number| set(&format!("large-{number}"), b"wrong", 0);
     let height = client.write(vault, (0..LARGE).map(wrong).collect()).await.unwrap().height;
@@ -305,7 +303,7 @@ async fn restore_rebuilds_lost_cluster_with_history() {
     assert_eq!(tool.json(&format!("{restore} --dry-run"))["dry_run"], true);
     assert_eq!(client.namespaces().await.unwrap(), []);
     let (first, held_first) = expected.iter().find(|(vault, _)| vault.vault.0 == 1).unwrap();
-    restore_single_vault_first(&tool, &client, (*first, held_first)).await;
+    restore_single_vault_first(&tool, &client, *first, held_first).await;
     kill_during_restore(&tool, &client).await;
     let continued = tool.json(restore);
     assert_eq!(continued["vaults"], 4, "{continued}");
@@ -339,7 +337,7 @@ async fn restore_rebuilds_lost_cluster_with_history() {
 
     kill_during_restore_as_copy(&tool, &client, &expected).await;
     let (large, before) = expected.iter().find(|(vault, _)| vault.vault.0 == 3).unwrap();
-    kill_during_in_place_restore(&tool, &client, (*large, before)).await;
+    kill_during_in_place_restore(&tool, &client, *large, before).await;
 }
 
 /// The entries of a tar archive, as (name, content offset, length).
@@ -461,8 +459,7 @@ async fn restore_vault_as_copy(tool: &Tool, client: &Client, expected: &Held) {
 /// Restores one vault in place. The namespace's own entities are left unchanged.
 async fn restore_one_vault_in_place(
     tool: &Tool,
-    client: &Client,
-    (vault, expected): (VaultRef, &Held),
+    client: &Client, vault: VaultRef, expected: &Held,
     in_place: &str,
 ) {
     let own = VaultRef::new(vault.namespace.0, 0);
@@ -511,7 +508,7 @@ async fn restore_reverts_mistakes_in_live_cluster() {
     assert_eq!(planned["vaults"][1]["changes"], 43, "{planned}");
     assert_eq!(held(&client, vault, None).await, wrong);
     let restore = format!("{restore} {id}");
-    restore_one_vault_in_place(&tool, &client, (vault, &expected), &restore).await;
+    restore_one_vault_in_place(&tool, &client, vault, &expected, &restore).await;
     let rest = tool.json(&restore);
     assert_eq!(
         (&rest["vaults"][0]["changes"], &rest["vaults"][1]["changes"]),

@@ -313,7 +313,7 @@ mod wire {
         // After a rejected chunk, all later ones are rejected too, so the client has to resume the import.
         break_cables();
         let import = async || {
-            let requests = import_of(vault, "imported", (1, "imported", value));
+            let requests = import_of(vault, "imported", 1, "imported", value);
             durable_chunk(near.ledger().import_bulk(tokio_stream::iter(requests)).await?).await
         };
         let refused = import().await;

@@ -119,8 +119,7 @@ async fn expired_entities_count_as_absent(node: &Node, client: &Client, place: (
 async fn batch(
     node: &Node,
     vault: VaultRef,
-    client: &str,
-    (sequence, value): (Option<u64>, &[u8]),
+    client: &str, sequence: Option<u64>, value: &[u8],
 ) -> Result<v1::batch_write_response::Result, Status> {
     let key = if sequence.is_none() { rand::random::<[u8; 16]>().to_vec() } else { Vec::new() };
     let request = v1::BatchWriteRequest {
@@ -145,7 +144,7 @@ async fn sequenced_batches_commit_in_order(nodes: &[Node], vault: VaultRef) {
     use v1::batch_write_response::Result::{Error, Success};
     for (number, value) in [(1, b"1"), (2, b"2")] {
         let node = &nodes[number as usize];
-        match batch(node, vault, "counts", (Some(number), value)).await.unwrap() {
+        match batch(node, vault, "counts", Some(number), value).await.unwrap() {
             Success(success) => assert_eq!(success.assigned_sequence, number),
             Error(error) => panic!("{error:?}"),
         }
@@ -157,22 +156,22 @@ async fn sequenced_batches_commit_in_order(nodes: &[Node], vault: VaultRef) {
             (2, v1::WriteErrorCode::AlreadyCommitted, None),
             (1, v1::WriteErrorCode::AlreadyCommitted, None),
         ] {
-            match batch(node, vault, "counts", (Some(number), b"refused")).await.unwrap() {
+            match batch(node, vault, "counts", Some(number), b"refused").await.unwrap() {
                 Error(error) => {
                     assert_eq!((error.code(), error.expected_sequence), (code, next), "{number}");
                 }
                 Success(success) => panic!("{number}: {success:?}"),
             }
         }
-        assert_mixed(batch(node, vault, "counts", (None, b"refused")).await, "sequence", 2);
+        assert_mixed(batch(node, vault, "counts", None, b"refused").await, "sequence", 2);
         let request = v1::GetClientStateRequest { client_id: client_id("counts"), ..about(vault) };
         let state = node.reads().get_client_state(request).await.unwrap().into_inner();
         assert_eq!(state.last_committed_sequence, 2, "rejected writes do not advance the sequence");
         assert_eq!(node.read(vault, "counts").await.unwrap().as_deref(), Some(&b"2"[..]));
     }
-    let keyed = batch(&nodes[0], vault, "keyed", (None, b"1")).await.unwrap();
+    let keyed = batch(&nodes[0], vault, "keyed", None, b"1").await.unwrap();
     assert!(matches!(keyed, Success(_)), "{keyed:?}");
-    let mixed = batch(&nodes[1], vault, "keyed", (Some(2), b"refused")).await;
+    let mixed = batch(&nodes[1], vault, "keyed", Some(2), b"refused").await;
     assert_mixed(mixed, "idempotency_key", 1);
 }
 
@@ -235,8 +234,7 @@ async fn chain(node: &Node, vault: VaultRef, height: u64) -> Vec<(BlockHeader, V
 
 async fn block_range(
     node: &Node,
-    vault: VaultRef,
-    (start_height, end_height): (u64, u64),
+    vault: VaultRef, start_height: u64, end_height: u64,
 ) -> Result<v1::GetBlockRangeResponse, Status> {
     let request = v1::GetBlockRangeRequest { start_height, end_height, ..about(vault) };
     Ok(node.reads().get_block_range(request).await?.into_inner())
@@ -250,13 +248,13 @@ async fn block_ranges_match_single_blocks(nodes: &[Node], vault: VaultRef) {
     }
     let tip = nodes[0].write(vault, vec![set("small", b"1")]).await.block_height;
     for node in nodes {
-        let range = block_range(node, vault, (0, tip - 11)).await.unwrap();
+        let range = block_range(node, vault, 0, tip - 11).await.unwrap();
         let expected = chain(node, vault, tip).await;
         assert!(range.current_tip <= tip && range.blocks.len() as u64 == tip - 10);
         for (reported, (header, _)) in range.blocks.iter().zip(&expected) {
             assert_eq!(block::header(reported.header.as_ref().unwrap()), Ok(*header));
         }
-        let whole = block_range(node, vault, (0, u64::MAX)).await.unwrap();
+        let whole = block_range(node, vault, 0, u64::MAX).await.unwrap();
         assert_eq!(whole.current_tip, tip);
         assert!(
             (whole.blocks.len() as u64) < tip,
@@ -270,15 +268,15 @@ async fn block_ranges_match_single_blocks(nodes: &[Node], vault: VaultRef) {
         assert!(first.map(held).eq(range.blocks.iter().map(held)));
         let mut heights: Vec<u64> = Vec::new();
         while (heights.len() as u64) <= tip {
-            let next = block_range(node, vault, (heights.len() as u64, tip)).await.unwrap();
+            let next = block_range(node, vault, heights.len() as u64, tip).await.unwrap();
             assert!(!next.blocks.is_empty(), "a range holds a block at least");
             heights.extend(
                 next.blocks.iter().map(|reported| reported.header.as_ref().unwrap().height),
             );
         }
         assert_eq!(heights, (0..=tip).collect::<Vec<_>>());
-        assert!(block_range(node, vault, (tip + 1, tip + 5)).await.unwrap().blocks.is_empty());
-        assert_field(block_range(node, vault, (5, 4)).await, "end_height");
+        assert!(block_range(node, vault, tip + 1, tip + 5).await.unwrap().blocks.is_empty());
+        assert_field(block_range(node, vault, 5, 4).await, "end_height");
     }
 }
 

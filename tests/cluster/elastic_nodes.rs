@@ -157,8 +157,7 @@ async fn lose_joining_node(cluster: &mut Cluster, client: &Client, lost: (&str, 
 async fn lose_node_during_vault_move(
     cluster: &mut Cluster,
     client: &Client,
-    points: &Points,
-    (vault, lost): (VaultRef, (&str, &str)),
+    points: &Points, vault: VaultRef, lost: (&str, &str),
 ) {
     points.set("handover::decided=pause").await;
     let [_, target] = siblings(client, vault).await;
@@ -311,7 +310,7 @@ async fn lost_node_replicas_are_replaced() {
     let mut load = Load::start(&client, &vaults, 1);
     lose_joining_node(&mut cluster, &client, lost).await;
     load.wait_more(5).await;
-    Box::pin(lose_node_during_vault_move(&mut cluster, &client, &points, (vaults[0], lost))).await;
+    Box::pin(lose_node_during_vault_move(&mut cluster, &client, &points, vaults[0], lost)).await;
     load.wait_more(5).await;
     wait_three_voters(&client, &["2"]).await;
     let dead = nodes(&client).await.unwrap().into_iter().find(|node| node.name == "2").unwrap();

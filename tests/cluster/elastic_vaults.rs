@@ -32,7 +32,7 @@ pub(super) async fn siblings(client: &Client, vault: VaultRef) -> [ShardId; 2] {
 /// Retries a move until it succeeds. Returns the duration of the last attempt in milliseconds.
 pub(super) async fn move_to(client: &Client, vaults: &[VaultRef], shard: ShardId) -> u64 {
     let moved = eventually("the vaults move", async || {
-        let moved = client.move_vaults(vaults, shard, (false, Some(PAUSE_MAX_MS))).await;
+        let moved = client.move_vaults(vaults, shard, false, Some(PAUSE_MAX_MS)).await;
         let moved = moved.map_err(|error| error.to_string())?;
         moved.obstacle.map_or(Ok(moved.duration_ms), Err)
     });
@@ -129,12 +129,12 @@ async fn vault_move_resumes_or_aborts_at_every_step() {
     points.set("").await;
     let [here, there] = [STEPS.len() % 2, (STEPS.len() + 1) % 2].map(|number| shards[number]);
     points.set("handover::confirm=return").await;
-    let refused = client.move_vaults(&[vault], there, (false, Some(PAUSE_MAX_MS))).await.unwrap();
+    let refused = client.move_vaults(&[vault], there, false, Some(PAUSE_MAX_MS)).await.unwrap();
     let obstacle = refused.obstacle.clone().expect("no node confirms");
     assert!(refused.shard == here && obstacle.contains("did not confirm"), "{obstacle}");
     // Here the vault is already released, and `_system` returns it to the source shard.
     points.set("handover::confirm_released=return").await;
-    let kept = client.move_vaults(&[vault], there, (false, Some(PAUSE_MAX_MS))).await.unwrap();
+    let kept = client.move_vaults(&[vault], there, false, Some(PAUSE_MAX_MS)).await.unwrap();
     assert_eq!((kept.shard, kept.owner_epoch), (here, refused.owner_epoch + 2));
     assert!(kept.obstacle.is_some());
     points.set("").await;
@@ -193,7 +193,7 @@ async fn shard_split_and_merge_under_load() {
     assert_held(&cluster.replicas(), &acknowledged).await;
     assert_eq!(client.shard_vaults(ShardId(1)).await.unwrap(), all);
     tool.refuses("shard remove 1 --into 2", 1, &["CHANGE_REFUSED", "shard 2"]);
-    let gone = client.move_vaults(&all[..1], ShardId(2), (false, None)).await.map(drop);
+    let gone = client.move_vaults(&all[..1], ShardId(2), false, None).await.map(drop);
     let unknown = client.remove_shard(ShardId(99)).await.map(drop);
     for (refused, shard) in [(gone, "2"), (unknown, "99")] {
         let Err(ClientError::Server(error)) = &refused else { panic!("{refused:?}") };

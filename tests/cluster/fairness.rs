@@ -210,7 +210,7 @@ impl Writer<'_> {
     }
 
     async fn import(&self, node: &Node, number: u64) -> Result<u64, Status> {
-        let parts = tokio_stream::iter(import_of(self.vault, self.id, (number, "imported", b"")));
+        let parts = tokio_stream::iter(import_of(self.vault, self.id, number, "imported", b""));
         durable_chunk(node.ledger().import_bulk(self.show(parts)).await?).await
     }
 }
@@ -356,7 +356,7 @@ mod held {
         let (_held, outgoing) = mpsc::channel::<v1::WriteStreamRequest>(1);
         let silent = node.ledger().write_stream(ReceiverStream::new(outgoing)).await.unwrap();
         let (import, outgoing) = mpsc::channel(1);
-        let [begin, _] = import_of(vault, "silent import", (1, "k", b""));
+        let [begin, _] = import_of(vault, "silent import", 1, "k", b"");
         import.send(begin).await.unwrap();
         let importing = node.ledger().import_bulk(ReceiverStream::new(outgoing)).await.unwrap();
         let mut importing = importing.into_inner();

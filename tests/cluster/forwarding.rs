@@ -228,7 +228,7 @@ async fn forwarded_stream_keeps_trace_context_and_has_no_deadline() {
     let node = bench.near();
     let vault = bench.vault().await;
 
-    let messages = import_of(vault, "traced", (1, "imported", b""));
+    let messages = import_of(vault, "traced", 1, "imported", b"");
     let request = traced("import", tokio_stream::iter(messages), None);
     let answers = node.ledger().import_bulk(request).await.unwrap();
     assert_eq!(durable_chunk(answers).await.unwrap(), 1);

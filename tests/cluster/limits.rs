@@ -122,7 +122,7 @@ fn chunk(number: u64) -> v1::ImportBulkRequest {
 }
 
 fn begin(vault: VaultRef, client: &str) -> v1::ImportBulkRequest {
-    let [begin, _] = import_of(vault, client, (1, "", b""));
+    let [begin, _] = import_of(vault, client, 1, "", b"");
     begin
 }
 

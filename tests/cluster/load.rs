@@ -34,7 +34,7 @@ impl Load {
             for number in 0..writers_per_vault {
                 let count = Arc::new(AtomicU64::new(0));
                 counts.push((vault, count.clone()));
-                let writing = write(client.clone(), vault, number, (count, stop.clone()));
+                let writing = write(client.clone(), vault, number, count, stop.clone());
                 writers.spawn(writing);
             }
         }
@@ -106,8 +106,7 @@ impl Announcements {
 async fn write(
     client: Client,
     vault: VaultRef,
-    writer: usize,
-    (count, stop): (Arc<AtomicU64>, Arc<AtomicBool>),
+    writer: usize, count: Arc<AtomicU64>, stop: Arc<AtomicBool>,
 ) -> (VaultRef, BTreeMap<String, Vec<u8>>) {
     let mut written = BTreeMap::new();
     let mut number = 0_u64;

@@ -72,8 +72,7 @@ async fn state_is_shown(operator: &Operator, address: SocketAddr, vault: VaultRe
 /// The page's block proof verifies against an operator's trust file and reveals no keys.
 async fn newest_block_is_proved(
     operator: &Operator,
-    address: SocketAddr,
-    (vault, height): (VaultRef, u64),
+    address: SocketAddr, vault: VaultRef, height: u64,
     trust_file: &Path,
 ) {
     let path = trust_file.to_str().unwrap();
@@ -170,7 +169,7 @@ async fn people_see_the_cluster_and_check_its_proofs_in_a_browser() {
     let operator = Operator::of(&cluster);
     state_is_shown(&operator, address, vault, height).await;
     let trust_file = cluster.directory("trust").join("cluster.trust");
-    newest_block_is_proved(&operator, address, (vault, height), &trust_file).await;
+    newest_block_is_proved(&operator, address, vault, height, &trust_file).await;
     if let Some(browser) = Browser::start(&cluster.directory("browser")) {
         browser_verifies_proof(&browser, address, vault).await;
         browser_verifies_uploaded_files(&browser, &operator, &trust_file, vault).await;

@@ -188,7 +188,7 @@ async fn stalled_vault_move_ends_watches_and_is_reported_as_an_outage() {
 
     points.set("handover::adopted_by_nobody=return").await;
     let moving =
-        async move { client.move_vaults(&[vault], target, (false, Some(PAUSE_MAX_MS))).await };
+        async move { client.move_vaults(&[vault], target, false, Some(PAUSE_MAX_MS)).await };
     let moving = tokio::spawn(moving);
     assert_why(&end_of(blocks).await, Code::Unavailable, "WRONG_SHARD");
     let said = operator.says("ledger-admin vault-status --namespace frozen --vault 1", 11);

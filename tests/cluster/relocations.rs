@@ -36,15 +36,14 @@ async fn route(client: &Client, vault: VaultRef) -> [ShardId; 3] {
 
 /// Requests a move, retrying until the nodes have sent their first reports.
 async fn ask(client: &Client, vault: VaultRef, target: ShardId, dry_run: bool) -> VaultMove {
-    let how = (dry_run, Some(PAUSE_MAX_MS));
-    let request = async || client.move_vaults(&[vault], target, how).await;
+    let request = async || client.move_vaults(&[vault], target, dry_run, Some(PAUSE_MAX_MS)).await;
     eventually("the move request succeeds", request).await
 }
 
 /// Waits until a vault is on `target` and the move has no steps left.
 async fn arrive(client: &Client, vault: VaultRef, target: ShardId) {
     placed("the vault arrives", || async {
-        let moved = client.move_vaults(&[vault], target, (false, Some(PAUSE_MAX_MS))).await;
+        let moved = client.move_vaults(&[vault], target, false, Some(PAUSE_MAX_MS)).await;
         let moved = moved.map_err(|error| error.to_string())?;
         let is_there = moved.steps.is_empty() && moved.obstacle.is_none();
         if is_there && moved.shard == target { Ok(()) } else { Err(format!("{moved:?}")) }
@@ -79,7 +78,7 @@ async fn relocation_survives_loss_of_system_leader() {
     let listed = shards(&client).await.unwrap();
     assert!(listed.iter().any(|shard| shard.brings_vaults_to == source.0), "{listed:?}");
     placed("the vault leaves its shard", || async {
-        let seen = client.move_vaults(&[vault], source, (true, Some(PAUSE_MAX_MS))).await;
+        let seen = client.move_vaults(&[vault], source, true, Some(PAUSE_MAX_MS)).await;
         let seen = seen.map_err(|error| error.to_string())?;
         if seen.steps.len() < 4 { Ok(()) } else { Err(format!("{seen:?}")) }
     })
@@ -119,9 +118,9 @@ async fn relocation_can_be_cancelled_and_needs_all_target_nodes() {
     assert_eq!(begun.steps.len(), 4, "{begun:?}");
     // It may have left its shard by now.
     let stays = placed("the move is stopped", || async {
-        let shard = client.move_vaults(&[vault], target, (true, Some(PAUSE_MAX_MS))).await;
+        let shard = client.move_vaults(&[vault], target, true, Some(PAUSE_MAX_MS)).await;
         let shard = shard.map_err(|error| error.to_string())?.shard;
-        let stopped = client.move_vaults(&[vault], shard, (false, Some(PAUSE_MAX_MS))).await;
+        let stopped = client.move_vaults(&[vault], shard, false, Some(PAUSE_MAX_MS)).await;
         let stopped = stopped.map_err(|error| error.to_string())?;
         if stopped.obstacle.is_none() { Ok(shard) } else { Err(format!("{stopped:?}")) }
     })
@@ -140,7 +139,7 @@ async fn relocation_can_be_cancelled_and_needs_all_target_nodes() {
     let victim = cluster.servers.iter().position(|server| server.spec().name == *name).unwrap();
     cluster.servers[victim].kill();
     placed("the move is rejected", || async {
-        match client.move_vaults(&[vault], target, (true, Some(PAUSE_MAX_MS))).await {
+        match client.move_vaults(&[vault], target, true, Some(PAUSE_MAX_MS)).await {
             Err(error) if error.to_string().contains("cannot take replicas now") => Ok(()),
             other => Err(format!("{other:?}")),
         }

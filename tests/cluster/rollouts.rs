@@ -63,7 +63,7 @@ async fn rolling_disk_replacement_gated_on_readiness_loses_no_data() {
 }
 
 /// Writes large values as fast as possible until it is stopped.
-async fn flood(client: Client, vault: VaultRef, (count, stop): (Arc<AtomicU64>, Arc<AtomicBool>)) {
+async fn flood(client: Client, vault: VaultRef, count: Arc<AtomicU64>, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Relaxed) {
         let number = count.load(Ordering::Relaxed) % 50;
         let write =
@@ -92,7 +92,7 @@ async fn replica_is_restored_under_heavy_write_load() {
     let (count, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let mut writers = JoinSet::new();
     for _ in 0..4 {
-        writers.spawn(flood(client.clone(), vault, (count.clone(), stop.clone())));
+        writers.spawn(flood(client.clone(), vault, count.clone(), stop.clone()));
     }
     cluster.start_empty(2);
     // Ready means that the replica is restored.

@@ -56,7 +56,7 @@ pub(crate) async fn move_vaults(
     let client = session::connect(global).await?;
     let (wanted, pause_max) = (ShardId(options.shard.into()), options.pause.pause_max);
     let vaults = session::vaults_to_change(&client, &options.vaults).await?;
-    let mut moved = client.move_vaults(&vaults, wanted, (options.dry_run, pause_max)).await?;
+    let mut moved = client.move_vaults(&vaults, wanted, options.dry_run, pause_max).await?;
     if options.wait {
         moved = follow(&client, (&vaults, wanted), pause_max, (moved, global)).await?;
     }
@@ -108,7 +108,7 @@ async fn follow(
         }
         printed = text;
         tokio::time::sleep(POLL_INTERVAL).await;
-        match client.move_vaults(vaults, target, (false, pause_max)).await {
+        match client.move_vaults(vaults, target, false, pause_max).await {
             Ok(next) => (moved, failures) = (next, 0),
             // The leader of `_system` may fail during the move.
             Err(_) if failures < FAILURES_MAX => failures += 1,
@@ -200,7 +200,7 @@ async fn move_all(
 ) -> Result<(), Failure> {
     for group in vaults.chunks(VAULTS_AT_ONCE) {
         for attempt in 1.. {
-            let moved = client.move_vaults(group, target, (false, pause.pause_max)).await?;
+            let moved = client.move_vaults(group, target, false, pause.pause_max).await?;
             let moved = follow(client, (group, target), pause.pause_max, (moved, global)).await?;
             let Some(obstacle) = moved.obstacle else { break };
             if attempt == ATTEMPTS_MAX {

@@ -55,10 +55,9 @@ pub(super) async fn compare(
         };
         let mut page_token = String::new();
         loop {
-            let at = (comparison.height, page_token);
             let (items, next) = match tag {
-                ENTITY => entities(reader, at).await?,
-                _ => relationships(reader, at).await?,
+                ENTITY => entities(reader, comparison.height, page_token).await?,
+                _ => relationships(reader, comparison.height, page_token).await?,
             };
             items.into_iter().for_each(|item| comparison.take(item));
             page_token = next;
@@ -136,8 +135,7 @@ fn shown(key: &[u8]) -> String {
 }
 
 async fn entities(
-    reader: &ReplicaReader<'_>,
-    (height, page_token): (u64, String),
+    reader: &ReplicaReader<'_>, height: u64, page_token: String,
 ) -> Result<(Vec<ListedKey>, String), ClientError> {
     let (namespace_id, vault_id) = wire_vault(reader.vault)?;
     let request = v1::ListEntitiesRequest {
@@ -158,8 +156,7 @@ async fn entities(
 }
 
 async fn relationships(
-    reader: &ReplicaReader<'_>,
-    (height, page_token): (u64, String),
+    reader: &ReplicaReader<'_>, height: u64, page_token: String,
 ) -> Result<(Vec<ListedKey>, String), ClientError> {
     let (namespace_id, vault_id) = wire_vault(reader.vault)?;
     let request = v1::ListRelationshipsRequest {

@@ -44,7 +44,7 @@ impl ProofRequest for CheckpointRequest {
     ) -> Result<CheckpointProof, ClientError> {
         let from_size = known.map_or(0, |known| known.size);
         let route = Route::Leader(vault);
-        let answer = consistency_path(transport, vault, (from_size, None), route).await?;
+        let answer = consistency_path(transport, vault, from_size, None, route).await?;
         let note = answer.note.ok_or(ClientError::Malformed("note"))?;
         let consistency = known.map(|_| ConsistencyProof { from_size, path: answer.path });
         Ok(CheckpointProof { note, consistency })
@@ -125,7 +125,7 @@ impl Client {
         }
         let route = Route::Any(Some(vault));
         let answer =
-            consistency_path(&self.transport, vault, (old.size, Some(new.size)), route).await?;
+            consistency_path(&self.transport, vault, old.size, Some(new.size), route).await?;
         verify_consistency(old.size, &old.root, new.size, &new.root, &answer.path)
             .map_err(|error| self.verifier.refused(vault, fork(Some(error))))
     }
@@ -133,8 +133,7 @@ impl Client {
 
 async fn consistency_path(
     transport: &Transport,
-    vault: VaultRef,
-    (from_size, to_size): (u64, Option<u64>),
+    vault: VaultRef, from_size: u64, to_size: Option<u64>,
     route: Route,
 ) -> Result<WirePath, ClientError> {
     let (namespace_id, vault_id) = wire_vault(vault)?;

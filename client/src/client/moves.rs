@@ -34,8 +34,7 @@ impl Client {
     pub async fn move_vaults(
         &self,
         vaults: &[VaultRef],
-        shard: ShardId,
-        (dry_run, pause_max_ms): (bool, Option<u32>),
+        shard: ShardId, dry_run: bool, pause_max_ms: Option<u32>,
     ) -> Result<VaultMove, ClientError> {
         let vaults = vaults.iter().map(|vault| name(*vault)).collect::<Result<_, _>>()?;
         let shard_id = Some(wire_shard(shard));

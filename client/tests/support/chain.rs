@@ -152,9 +152,8 @@ impl Log {
         let timestamp_ns = self.vault.headers[0].timestamp_ns;
         let begin = self.vault.bodies.iter().map(Vec::len).sum::<usize>() as u64;
         let mut body: Vec<Vec<u8>> = Vec::new();
-        for (change, sequence) in changes.iter().zip(begin + 1..) {
-            let number = (body.len(), sequence);
-            body.push(self.made(change, number, expires_at, timestamp_ns).encode());
+        for ((key, value), sequence) in changes.iter().zip(begin + 1..) {
+            body.push(self.made(key, value, body.len(), sequence, expires_at, timestamp_ns).encode());
         }
         for (number, (key, value)) in changes.iter().enumerate() {
             self.vault.put(key, value.clone(), expires_at, number);
@@ -165,9 +164,7 @@ impl Log {
 
     /// The transaction that sets a key, with its outcome. Its ID starts with its block and its index there.
     fn made(
-        &self,
-        (key, value): &(StateKey, Vec<u8>),
-        (index, sequence): (usize, u64),
+        &self, key: &StateKey, value: &[u8], index: usize, sequence: u64,
         expires_at: u64,
         timestamp_ns: u64,
     ) -> Transaction {
@@ -183,7 +180,7 @@ impl Log {
             },
             None => Operation::SetEntity {
                 key: StateKey::as_entity(key.as_bytes()).unwrap().to_owned(),
-                value: value.clone(),
+                value: value.to_vec(),
                 expires_at,
                 condition: None,
             },

@@ -256,7 +256,7 @@ pub(crate) fn appended_entry(input: &[u8]) -> DecodeOutcome {
     let last = cluster.nodes[2].log.last_key_value().map(|(_, entry)| (entry.index, entry.term));
     let (last_index, log_term) = last.expect("a few entries are committed");
     let (index, term) = (last_index + 1, log_term + 1);
-    let checksum = entry_checksum(RAFT_SHARD, (index, term), kind, data).to_be_bytes().to_vec();
+    let checksum = entry_checksum(RAFT_SHARD, index, term, kind, data).to_be_bytes().to_vec();
     let entry = AppendedEntry { kind: code, term, index, data: data.to_vec(), checksum };
     let (from, to) = (2, 3);
     let append =

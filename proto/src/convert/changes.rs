@@ -68,7 +68,7 @@ impl ChangeSelection {
             }
         };
         let wanted =
-            self.filters.is_empty() || self.filters.iter().any(|one| filter_matches(one, &key));
+            self.filters.is_empty() || self.filters.iter().any(|(of, relation)| filter_matches(of, relation.as_deref(), &key));
         wanted.then(|| v1::Change {
             key: Some(key),
             kind: kind.into(),
@@ -102,7 +102,7 @@ fn checked(filter: v1::ChangeFilter) -> Result<(Of, Option<String>), ConvertErro
     Ok((of, filter.relation))
 }
 
-fn filter_matches((of, relation): &(Of, Option<String>), key: &Key) -> bool {
+fn filter_matches(of: &Of, relation: Option<&str>, key: &Key) -> bool {
     let one = match key {
         Key::Entity(key) => {
             return matches!(of, Of::EntityPrefix(prefix) if key.starts_with(prefix.as_str()));
@@ -118,7 +118,7 @@ fn filter_matches((of, relation): &(Of, Option<String>), key: &Key) -> bool {
         Of::Subject(subject) => one.subject == *subject,
         Of::Relationships(_) => true,
     };
-    is_wanted && relation.as_ref().is_none_or(|relation| one.relation == *relation)
+    is_wanted && relation.is_none_or(|relation| one.relation == relation)
 }
 
 /// How a key changed; `None` if it did not.

@@ -100,11 +100,11 @@ impl Comparison<'_> {
                 self.excused.insert((published.to_owned(), name));
                 continue;
             };
-            self.field((published, &name), kind, field);
+            self.field(published, &name, kind, field);
         }
     }
 
-    fn field(&mut self, (message, name): (&str, &str), kind: &str, ours: &FieldDescriptorProto) {
+    fn field(&mut self, message: &str, name: &str, kind: &str, ours: &FieldDescriptorProto) {
         let (label, kind) = kind.rsplit_once(' ').unwrap_or(("", kind));
         let context = format!("{message}.{name}");
         assert_eq!(label == "repeated", ours.label() == Label::Repeated, "{context}");

@@ -81,20 +81,19 @@ impl ShardHead {
     /// Reads a shard's Raft state, and checks what can be checked without its log. `last_entry` is the index of the
     /// last entry row of the shard, if there is one; `node` is the node that owns these rows.
     pub fn read(
-        view: &impl StateView,
-        (node, shard): (NodeId, ShardId),
+        view: &impl StateView, node: NodeId, shard: ShardId,
         last_entry: Option<u64>,
     ) -> Result<ShardHead, ShardRowsError> {
         let row = shard_row(view, shard)?;
-        ShardHead::checked((node, shard), row, raft_state(view, shard)?, last_entry)
+        let (local, hard_state) = raft_state(view, shard)?;
+        ShardHead::checked(node, shard, row, local, hard_state, last_entry)
     }
 
     /// A shard whose log and hard state are intact but whose state row cannot be read. Like a joining replica, it has
     /// no configuration, and everything known to be committed counts as applied. It must not apply anything before it
     /// has received a new state.
     pub fn without_state(
-        view: &impl StateView,
-        (node, shard): (NodeId, ShardId),
+        view: &impl StateView, node: NodeId, shard: ShardId,
         last_entry: Option<u64>,
     ) -> Result<ShardHead, ShardRowsError> {
         let (local, hard_state) = raft_state(view, shard)?;
@@ -103,13 +102,11 @@ impl ShardHead {
             replicas: vec![Replica { replica_id: local.replica_id, node }],
             ..ShardRow::default()
         };
-        ShardHead::checked((node, shard), row, (local, hard_state), last_entry)
+        ShardHead::checked(node, shard, row, local, hard_state, last_entry)
     }
 
-    fn checked(
-        (node, shard): (NodeId, ShardId),
-        row: ShardRow,
-        (local, mut hard_state): (LocalState, HardState),
+    fn checked(node: NodeId, shard: ShardId,
+        row: ShardRow, local: LocalState, mut hard_state: HardState,
         last_entry: Option<u64>,
     ) -> Result<ShardHead, ShardRowsError> {
         // The commit index is written without its own sync and may lag behind the applied index.
@@ -206,8 +203,8 @@ impl ShardHead {
     ) -> Result<ReplicaBoot, ShardRowsError> {
         let (first_index, applied) = (self.first_index(), self.applied());
         let ShardHead { shard, row, local, hard_state, last_index } = self;
-        let mut term_runs = term_runs(view, shard, (first_index, applied))?;
-        let entries = entries(view, shard, (applied + 1, last_index))?;
+        let mut term_runs = term_runs(view, shard, first_index, applied)?;
+        let entries = entries(view, shard, applied + 1, last_index)?;
         for entry in &entries {
             push_run(&mut term_runs, entry.index, entry.term);
         }
@@ -244,8 +241,7 @@ pub fn unreadable_status(shard: ShardId) -> ReplicaStatus {
 /// Reads entries `low..=high`, all of which must exist.
 fn entries(
     view: &impl StateView,
-    shard: ShardId,
-    (low, high): (u64, u64),
+    shard: ShardId, low: u64, high: u64,
 ) -> Result<Vec<LogEntry>, ShardRowsError> {
     let mut found = Vec::new();
     let mut failed = None;
@@ -279,8 +275,7 @@ fn missing_entry(shard: ShardId, index: u64) -> ShardRowsError {
 /// bisection instead of reading every entry.
 fn term_runs(
     view: &impl StateView,
-    shard: ShardId,
-    (first, last): (u64, u64),
+    shard: ShardId, first: u64, last: u64,
 ) -> Result<Vec<(u64, u64)>, ShardRowsError> {
     let term_at = |index| -> Result<u64, ShardRowsError> {
         let value = view.get(Family::Raft, &raft_entry_key(shard, index))?;

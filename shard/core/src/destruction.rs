@@ -127,7 +127,7 @@ pub fn next_step(view: &impl StateView, shard: ShardId) -> DestructionStep {
     let (mut erased, mut rows) = (Vec::new(), Vec::new());
     for (key, value) in lines {
         let vault = split_owned_row_key(&key);
-        if let Some(vault) = vault.filter(|&vault| is_ours(view, (shard, vault), &value)) {
+        if let Some(vault) = vault.filter(|&vault| is_ours(view, shard, vault, &value)) {
             erased.push(vault);
             rows.push(deleted(Family::Vaults, vault_row_key(vault)));
         }
@@ -163,7 +163,7 @@ fn vaults_without_rows(view: &impl StateView, shard: ShardId) -> Vec<VaultRef> {
             let Some(vault) = next else { break };
             from = vault_range(vault).1;
             let has_row = !matches!(view.get(Family::Vaults, &vault_row_key(vault)), Ok(None));
-            if !has_row && !has_other_owner(view, (shard, vault)) {
+            if !has_row && !has_other_owner(view, shard, vault) {
                 vaults.insert(vault);
             }
         }
@@ -174,14 +174,14 @@ fn vaults_without_rows(view: &impl StateView, shard: ShardId) -> Vec<VaultRef> {
 /// True if a vault's local data belongs to the shard: the shard has not released it, and no other shard has adopted it.
 /// A vault whose row is missing (it was being installed) or unreadable is kept if another local shard owns it, which
 /// then repairs it.
-fn is_ours(view: &impl StateView, (shard, vault): (ShardId, VaultRef), line: &[u8]) -> bool {
+fn is_ours(view: &impl StateView, shard: ShardId, vault: VaultRef, line: &[u8]) -> bool {
     if OwnedRow::decode(line).is_ok_and(|line| line.state == OwnedState::Released) {
         return false;
     }
     let row = view.get(Family::Vaults, &vault_row_key(vault)).ok().flatten();
     match row.and_then(|row| VaultRow::decode(&row).ok()) {
         Some(row) => row.owner == shard,
-        None => !has_other_owner(view, (shard, vault)),
+        None => !has_other_owner(view, shard, vault),
     }
 }
 
@@ -192,11 +192,11 @@ pub fn is_released(view: &impl StateView, released: ReleasedVault) -> bool {
     let row = view.get(Family::Vaults, &vault_row_key(vault)).ok().flatten();
     let row = row.and_then(|row| VaultRow::decode(&row).ok());
     row.is_some_and(|row| row.is_released && (row.owner, row.owner_epoch) == (shard, owner_epoch))
-        && !has_other_owner(view, (shard, vault))
+        && !has_other_owner(view, shard, vault)
 }
 
 /// True if another local shard lists the vault as its own, or if a read error prevents ruling that out.
-fn has_other_owner(view: &impl StateView, (shard, vault): (ShardId, VaultRef)) -> bool {
+fn has_other_owner(view: &impl StateView, shard: ShardId, vault: VaultRef) -> bool {
     let mut others = Vec::new();
     let (from, to) = shard_rows_range();
     let scanned = view.scan(Family::Vaults, &from, &to, &mut |key, _| {
@@ -267,8 +267,7 @@ mod tests {
     /// Adds a vault with data in every column family, an ownership row in `shard`, and a vault row that names `owner`.
     fn add_vault(
         rows: &mut MemoryRows,
-        vault: VaultRef,
-        (shard, state): (ShardId, OwnedState),
+        vault: VaultRef, shard: ShardId, state: OwnedState,
         owner: Option<ShardId>,
     ) {
         let line = OwnedRow { owner_epoch: OwnerEpoch(1), state };
@@ -314,18 +313,18 @@ mod tests {
         let mut expected = MemoryRows::default();
         add_shard(&mut expected, STAYS);
         let [own, taken_over] = [1, 2].map(|number| VaultRef::new(8, number));
-        add_vault(&mut expected, own, (STAYS, OwnedState::Active), Some(STAYS));
+        add_vault(&mut expected, own, STAYS, OwnedState::Active, Some(STAYS));
         let mut rows = expected.clone();
         add_shard(&mut rows, GONE);
         for number in 0..2 * VAULTS_PER_STEP as u64 + 5 {
             // A vault without a row is one that was being installed.
             let owner = Some(GONE).filter(|_| number != 7);
-            add_vault(&mut rows, VaultRef::new(7, number), (GONE, OwnedState::Active), owner);
+            add_vault(&mut rows, VaultRef::new(7, number), GONE, OwnedState::Active, owner);
         }
         // Another shard adopted this vault without this replica learning of it.
-        add_vault(&mut expected, taken_over, (STAYS, OwnedState::Active), Some(STAYS));
-        add_vault(&mut rows, taken_over, (GONE, OwnedState::Active), None);
-        add_vault(&mut rows, taken_over, (STAYS, OwnedState::Active), Some(STAYS));
+        add_vault(&mut expected, taken_over, STAYS, OwnedState::Active, Some(STAYS));
+        add_vault(&mut rows, taken_over, GONE, OwnedState::Active, None);
+        add_vault(&mut rows, taken_over, STAYS, OwnedState::Active, Some(STAYS));
 
         let ended = StoppedReplica { shard: GONE, replica_id: ReplicaId(300) };
         assert_eq!(stored_replica(&rows, NODE, GONE), Some(ended.replica_id));
@@ -350,7 +349,7 @@ mod tests {
         let (mut rows, vault) = (MemoryRows::default(), VaultRef::new(7, 1));
         add_shard(&mut rows, GONE);
         // Its row still names the shard that released it.
-        add_vault(&mut rows, vault, (GONE, OwnedState::Released), Some(GONE));
+        add_vault(&mut rows, vault, GONE, OwnedState::Released, Some(GONE));
         let step = next_step(&rows, GONE);
         assert!(!take(&mut rows, step));
         assert_eq!(has_data(&rows, vault), [1; 5]);
@@ -364,7 +363,7 @@ mod tests {
         let (mut rows, vault) = (MemoryRows::default(), VaultRef::new(7, 1));
         add_shard(&mut rows, GONE);
         add_shard(&mut rows, STAYS);
-        add_vault(&mut rows, vault, (GONE, OwnedState::Released), Some(GONE));
+        add_vault(&mut rows, vault, GONE, OwnedState::Released, Some(GONE));
         let released = ReleasedVault { vault, shard: GONE, owner_epoch: OwnerEpoch(1) };
         assert!(!is_released(&rows, released), "its row is not marked as released");
         let row = VaultRow { is_released: true, ..row_of(GONE) };
@@ -383,7 +382,7 @@ mod tests {
         add_shard(&mut rows, GONE);
         add_shard(&mut rows, STAYS);
         for vault in [own, other] {
-            add_vault(&mut rows, vault, (GONE, OwnedState::Active), Some(GONE));
+            add_vault(&mut rows, vault, GONE, OwnedState::Active, Some(GONE));
             rows.write([put(Family::Vaults, vault_row_key(vault), b"damaged".to_vec())]);
         }
         let line = OwnedRow { owner_epoch: OwnerEpoch(2), state: OwnedState::Active };
@@ -400,9 +399,9 @@ mod tests {
         add_shard(&mut rows, STAYS);
         let [first, second, third, other] = [1, 2, 3, 4].map(|number| VaultRef::new(7, number));
         for vault in [first, second, third] {
-            add_vault(&mut rows, vault, (GONE, OwnedState::Active), Some(GONE));
+            add_vault(&mut rows, vault, GONE, OwnedState::Active, Some(GONE));
         }
-        add_vault(&mut rows, other, (STAYS, OwnedState::Active), Some(STAYS));
+        add_vault(&mut rows, other, STAYS, OwnedState::Active, Some(STAYS));
         let mut view = DamagedRows { rows, damaged: owned_row_key(GONE, second) };
         loop {
             let step = next_step(&view, GONE);
@@ -420,8 +419,8 @@ mod tests {
         add_shard(&mut rows, GONE);
         add_shard(&mut rows, STAYS);
         let [own, other] = [1, 2].map(|number| VaultRef::new(7, number));
-        add_vault(&mut rows, own, (GONE, OwnedState::Active), None);
-        add_vault(&mut rows, other, (STAYS, OwnedState::Active), None);
+        add_vault(&mut rows, own, GONE, OwnedState::Active, None);
+        add_vault(&mut rows, other, STAYS, OwnedState::Active, None);
         let mut view = DamagedRows { rows, damaged: owned_row_key(GONE, own) };
         loop {
             let step = next_step(&view, GONE);

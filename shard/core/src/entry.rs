@@ -72,14 +72,14 @@ pub struct LogEntry {
 impl LogEntry {
     /// Returns the entry with its checksum computed for this shard.
     pub fn sealed(mut self, shard: ShardId) -> LogEntry {
-        self.checksum = Some(entry_checksum(shard, (self.index, self.term), self.kind, &self.data));
+        self.checksum = Some(entry_checksum(shard, self.index, self.term, self.kind, &self.data));
         self
     }
 
     /// Fails if the entry's data or position differs from what its leader wrote. An entry without a checksum passes.
     pub fn verify(&self, shard: ShardId) -> Result<(), DecodeError> {
         let Some(reported) = self.checksum else { return Ok(()) };
-        match entry_checksum(shard, (self.index, self.term), self.kind, &self.data) == reported {
+        match entry_checksum(shard, self.index, self.term, self.kind, &self.data) == reported {
             true => Ok(()),
             false => Err(CHECKSUM_DIFFERS),
         }
@@ -92,8 +92,7 @@ pub const CHECKSUM_DIFFERS: DecodeError =
 
 /// The checksum of an entry at this index, in this term.
 pub fn entry_checksum(
-    shard: ShardId,
-    (index, term): (u64, u64),
+    shard: ShardId, index: u64, term: u64,
     kind: EntryKind,
     data: &[u8],
 ) -> u32 {

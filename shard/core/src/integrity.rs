@@ -140,7 +140,7 @@ pub fn check(
         return Err(CheckError::TooManyKeys { keys: row.state_keys, max: REPLAY_KEYS_MAX });
     }
     let extent = if is_full { Extent::Replay } else { Extent::Quick };
-    let mut check = Check::new(view, (vault, &row), extent, go_on);
+    let mut check = Check::new(view, vault, &row, extent, go_on);
     let issues = match check.run() {
         Ok(()) | Err(Halt::Enough) => check.issues,
         Err(_) => return Err(CheckError::Stopped),
@@ -155,7 +155,7 @@ pub fn verify(
     vault: VaultRef,
     row: &VaultRow,
 ) -> Result<RowCounts, Rejection> {
-    let mut check = Check::new(view, (vault, row), Extent::Rows, &|| true);
+    let mut check = Check::new(view, vault, row, Extent::Rows, &|| true);
     check.issues_max = 1;
     match check.run() {
         Ok(()) => Ok(check.counts),
@@ -200,8 +200,7 @@ struct Check<'a> {
 
 impl<'a> Check<'a> {
     fn new(
-        view: &'a dyn StateView,
-        (vault, row): (VaultRef, &'a VaultRow),
+        view: &'a dyn StateView, vault: VaultRef, row: &'a VaultRow,
         extent: Extent,
         go_on: &'a dyn Fn() -> bool,
     ) -> Check<'a> {

@@ -112,7 +112,7 @@ impl NodeCore {
                 Some(replica) => replica.await_applied(token, index),
                 None => effects.reads.push(ReadAnswer { token, result: Err(Refusal::NoReplica) }),
             },
-            Input::Message { from, message } => self.message((from, now), &message, effects),
+            Input::Message { from, message } => self.message(from, now, &message, effects),
             Input::Persisted { shard, ready } => self.started(shard).persisted(ready, effects),
             Input::Applied { shard, index } => self.started(shard).applied(index),
             Input::Fetched { shard, low, entries } => {
@@ -134,8 +134,8 @@ impl NodeCore {
                 Some(replica) => replica.snapshot_created(to, manifest),
                 None => effects.releases.extend(manifest.map(|manifest| manifest.id)),
             },
-            Input::SnapshotProgress { shard, id, place } => {
-                self.tell(shard, |one| one.snapshot_progress(id, place));
+            Input::SnapshotProgress { shard, id, place: (file, offset) } => {
+                self.tell(shard, |one| one.snapshot_progress(id, file, offset));
             }
             Input::SnapshotFetched { shard, id, verified } => match self.visit(shard) {
                 Some(replica) => replica.snapshot_fetched(id, verified, effects),
@@ -150,7 +150,7 @@ impl NodeCore {
             Input::Repaired { shard, is_done } => self.started(shard).repaired(is_done),
             Input::NotInstalled { shard } => self.started(shard).not_installed(),
             Input::LogUnreadable { shard, low } => self.started(shard).log_unreadable(low, effects),
-            Input::Stop { shard, replica_id } => self.stop((shard, replica_id), effects),
+            Input::Stop { shard, replica_id } => self.stop(shard, replica_id, effects),
             Input::Ineligible(is_ineligible) => self.set_ineligible(is_ineligible),
             Input::FullDisks(nodes) => self.full_nodes = nodes,
             Input::FeatureLevel(level) => self.set_feature_level(level),
@@ -189,7 +189,7 @@ impl NodeCore {
     }
 
     /// Stops a replica that was removed from its shard.
-    fn stop(&mut self, (shard, replica_id): (ShardId, ReplicaId), effects: &mut Effects) {
+    fn stop(&mut self, shard: ShardId, replica_id: ReplicaId, effects: &mut Effects) {
         match self.visit(shard) {
             Some(replica) if replica.replica_id() == replica_id => replica.stop(),
             // That replica has already stopped, and the node has a newer replica of the shard.
@@ -245,8 +245,7 @@ impl NodeCore {
     }
 
     fn message(
-        &mut self,
-        (from, now): (NodeId, Now),
+        &mut self, from: NodeId, now: Now,
         message: &RaftMessage,
         effects: &mut Effects,
     ) {
@@ -260,7 +259,7 @@ impl NodeCore {
         if replica.has_member_on(from) {
             self.peers.heard_member(from, message.is_catching_up);
         }
-        replica.step((from, now), message, &self.peers, effects);
+        replica.step(from, now, message, &self.peers, effects);
     }
 
     fn tick(&mut self, now: Now, effects: &mut Effects) {

@@ -181,8 +181,7 @@ impl RaftReplica {
     /// Processes a message from another replica, received from node `from`. An invalid message is dropped, and reported
     /// if the sender is at fault.
     pub(crate) fn step(
-        &mut self,
-        (from, now): (NodeId, Now),
+        &mut self, from: NodeId, now: Now,
         message: &RaftMessage,
         peers: &Peers,
         effects: &mut Effects,
@@ -193,7 +192,7 @@ impl RaftReplica {
         if message.payload.first() == Some(&introductions::WORD) {
             return self.step_non_raft_message(from, message, effects);
         }
-        let mut decoded = match self.admit((from, now), message) {
+        let mut decoded = match self.admit(from, now, message) {
             Ok(Some(decoded)) => decoded,
             Ok(None) => return self.note_activity(),
             Err(fault) => {

@@ -239,8 +239,7 @@ fn shared_state(
     let (metrics, rooms) = (Arc::<Metrics>::default(), Arc::<DiskSpaceTracker>::default());
     let damages = Arc::new(CorruptReplicas::new(sender.clone(), metrics.clone()));
     let cluster = parts.store.cluster()?.unwrap_or_default();
-    let counted = (metrics.clone(), rooms.clone());
-    let snapshots = SnapshotStore::open(parts.store.directory(), cluster, counted)?;
+    let snapshots = SnapshotStore::open(parts.store.directory(), cluster, metrics.clone(), rooms.clone())?;
     snapshots.remove_outdated(&parts.store)?;
     let state = HandleState {
         sender,

@@ -39,8 +39,7 @@ pub(super) struct SnapshotTarget {
 pub(super) fn create_snapshot(
     store: &Store,
     wanted: &CreateSnapshot,
-    target: &SnapshotTarget,
-    (stop, rooms): (&AtomicBool, &DiskSpaceTracker),
+    target: &SnapshotTarget, stop: &AtomicBool, rooms: &DiskSpaceTracker,
 ) -> Result<SnapshotManifest, SnapshotError> {
     fail_point!("snapshot::cut_begin");
     let shard = wanted.shard;
@@ -60,7 +59,8 @@ pub(super) fn create_snapshot(
     let vaults = writer.tables(shard, &row)?;
     for family in VAULT_FAMILIES {
         for &vault in &vaults {
-            writer.range(family, vault_range(vault))?;
+            let (from, to) = vault_range(vault);
+writer.range(family, &from, &to)?;
         }
     }
     let files = writer.out.finish()?;
@@ -111,17 +111,17 @@ impl SnapshotRowWriter<'_> {
             self.out.push(Family::Vaults, &key, &value)?;
             vaults.push(vault);
         }
-        self.range(Family::Vaults, owned_rows_range(shard))?;
+        let (from, to) = owned_rows_range(shard);
+self.range(Family::Vaults, &from, &to)?;
         Ok(vaults)
     }
 
     fn range(
         &mut self,
-        family: Family,
-        (from, to): (Vec<u8>, Vec<u8>),
+        family: Family, from: &[u8], to: &[u8],
     ) -> Result<(), SnapshotError> {
         let mut failed = None;
-        self.view.scan_cold(family, &from, &to, &mut |key, value| {
+        self.view.scan_cold(family, from, to, &mut |key, value| {
             let pushed = match () {
                 () if self.stop.load(Ordering::Relaxed) => Err(SnapshotError::Stopped),
                 () if self.rooms.is_locally_full() => Err(SnapshotError::DiskFull),

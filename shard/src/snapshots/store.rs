@@ -79,8 +79,7 @@ impl SnapshotStore {
     /// before the restart; incoming ones can be resumed.
     pub(crate) fn open(
         data: &Path,
-        cluster: ClusterId,
-        (metrics, rooms): (Arc<Metrics>, Arc<DiskSpaceTracker>),
+        cluster: ClusterId, metrics: Arc<Metrics>, rooms: Arc<DiskSpaceTracker>,
     ) -> Result<Arc<SnapshotStore>, SnapshotError> {
         remove_directory(&data.join(DIRECTORY).join(OUT))?;
         let tables = Tables { incoming: find_incoming(data)?, ..Tables::default() };
@@ -161,7 +160,7 @@ impl SnapshotStore {
         let (cluster, directory) = (self.cluster, self.outgoing_directory(id));
         let target =
             SnapshotTarget { id, cluster, directory, file_target_bytes: FILE_TARGET_BYTES };
-        match create_snapshot(store, wanted, &target, (stop, &self.rooms)) {
+        match create_snapshot(store, wanted, &target, stop, &self.rooms) {
             Ok(manifest) => {
                 self.keep(&manifest);
                 Ok(manifest)

@@ -133,7 +133,7 @@ impl Node {
     }
 
     fn snapshots(&self) -> Arc<SnapshotStore> {
-        SnapshotStore::open(self.directory.path(), CLUSTER, (self.metrics.clone(), Arc::default()))
+        SnapshotStore::open(self.directory.path(), CLUSTER, self.metrics.clone(), Arc::default())
             .unwrap()
     }
 
@@ -229,8 +229,7 @@ fn create_small(node: &Node, snapshots: &SnapshotStore) -> SnapshotManifest {
     let manifest = create_snapshot(
         &node.store,
         &wanted(),
-        &target,
-        (&AtomicBool::new(false), &DiskSpaceTracker::default()),
+        &target, &AtomicBool::new(false), &DiskSpaceTracker::default(),
     )
     .unwrap();
     snapshots.keep(&manifest);

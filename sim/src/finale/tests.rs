@@ -17,8 +17,7 @@ const SHARD: ShardId = ShardId(1);
 /// What the final checks report after a row was replaced on one replica, or on all.
 fn with_another_row(
     world: &mut World,
-    is_on_each: bool,
-    (family, key): (Family, &[u8]),
+    is_on_each: bool, family: Family, key: &[u8],
     value: Option<Vec<u8>>,
 ) -> (&'static str, String) {
     let members = world.plans[NUMBER].members.keys().copied();
@@ -55,22 +54,22 @@ fn vault_and_row(world: &World, family: Family) -> (VaultRef, Vec<u8>, Vec<u8>) 
 fn diverged_replica_is_detected() {
     let mut world = World::ended(SEED);
     let (_, key, value) = vault_and_row(&world, Family::History);
-    let found = with_another_row(&mut world, false, (Family::History, &key), None);
+    let found = with_another_row(&mut world, false, Family::History, &key, None);
     assert_eq!(found.0, "identical replicas", "{found:?}");
     // A history record can only be checked by comparison with the other replicas.
     let mut other = value;
     other[1..9].copy_from_slice(&0u64.to_be_bytes());
-    let found = with_another_row(&mut world, false, (Family::History, &key), Some(other));
+    let found = with_another_row(&mut world, false, Family::History, &key, Some(other));
     assert_eq!(found.0, "identical replicas", "{found:?}");
     let (_, key, _) = vault_and_row(&world, Family::Sessions);
     let mut client = key[..16].to_vec();
     client.extend_from_slice(b"\x02nobody");
-    let found = with_another_row(&mut world, false, (Family::Sessions, &client), Some(vec![1]));
+    let found = with_another_row(&mut world, false, Family::Sessions, &client, Some(vec![1]));
     assert_eq!(found.0, "identical replicas", "{found:?}");
     // In blind mode nothing is recomputed, but blocks are still compared.
     world.options.is_blind = true;
     let (_, key, _) = vault_and_row(&world, Family::Blocks);
-    let found = with_another_row(&mut world, false, (Family::Blocks, &key), None);
+    let found = with_another_row(&mut world, false, Family::Blocks, &key, None);
     assert_eq!(found.0, "identical replicas", "{found:?}");
 }
 
@@ -93,7 +92,7 @@ fn identically_wrong_replicas_are_detected() {
         world.options.is_blind = is_blind;
         let words = if is_blind { "not " } else { "have root" };
         for wrong in [None, Some(other.clone())] {
-            let found = with_another_row(&mut world, true, (Family::Latest, &key), wrong);
+            let found = with_another_row(&mut world, true, Family::Latest, &key, wrong);
             assert_eq!(found.0, "contents", "{found:?}");
             assert!(found.1.contains(words), "{found:?}");
         }
@@ -101,7 +100,7 @@ fn identically_wrong_replicas_are_detected() {
     // Lookups never read a key that the model does not have, but the state root includes it.
     world.options.is_blind = false;
     let stray = latest_key(vault, StateKey::entity("nobody wrote this").as_bytes());
-    let found = with_another_row(&mut world, true, (Family::Latest, &stray), Some(row));
+    let found = with_another_row(&mut world, true, Family::Latest, &stray, Some(row));
     assert_eq!(found.0, "contents", "{found:?}");
 }
 
@@ -111,7 +110,7 @@ fn missing_vault_or_wrong_tip_is_detected() {
     world.options.is_blind = true;
     let (vault, ..) = vault_and_row(&world, Family::Latest);
     let owned = owned_row_key(SHARD, vault);
-    let found = with_another_row(&mut world, true, (Family::Vaults, &owned), None);
+    let found = with_another_row(&mut world, true, Family::Vaults, &owned, None);
     assert_eq!(found.0, "contents", "{found:?}");
     assert!(found.1.contains("owns"), "{found:?}");
     let place = world.leader_place(SHARD).expect("it has a leader");
@@ -125,7 +124,7 @@ fn missing_vault_or_wrong_tip_is_detected() {
         change(&mut other);
         let key = vault_row_key(vault);
         let found =
-            with_another_row(&mut world, true, (Family::Vaults, &key), Some(other.encode()));
+            with_another_row(&mut world, true, Family::Vaults, &key, Some(other.encode()));
         assert_eq!(found.0, "contents", "{found:?}");
         assert!(found.1.contains("ends with"), "{found:?}");
     }

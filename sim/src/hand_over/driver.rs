@@ -100,8 +100,8 @@ impl World {
 
     fn crash_driver(&mut self, place: usize) {
         let chance = &mut self.hand_overs.chance;
-        let drawn = (1 + chance.below(1_000_000), chance.below(u64::MAX));
-        self.counts.drivers_crashed += u64::from(self.crash_for(place, drawn, false));
+        let (for_us, pick) = (1 + chance.below(1_000_000), chance.below(u64::MAX));
+        self.counts.drivers_crashed += u64::from(self.crash_for(place, for_us, pick, false));
     }
 
     fn propose_system(&mut self, place: usize, command: &SystemCommand) {

@@ -151,8 +151,8 @@ impl World {
         };
         let Some(number) = self.plans.iter().position(is_over) else { return };
         let plan = self.plans.remove(number);
-        for replica in plan.members {
-            self.write_tombstone(plan.shard, replica);
+        for (place, replica_id) in plan.members {
+            self.write_tombstone(plan.shard, place, replica_id);
         }
         self.resizes.remove(&plan.shard);
         self.counts.relocations += 1;

@@ -81,8 +81,7 @@ impl Chain {
 
     /// Executes an operation and returns its expected result; `Err` if its condition does not hold.
     fn execute(
-        &mut self,
-        (height, now_s): (u64, u64),
+        &mut self, height: u64, now_s: u64,
         operation: &Operation,
     ) -> Result<Outcome, String> {
         let (key, value) = match operation {
@@ -269,7 +268,7 @@ impl Checker {
                 Transaction::decode(bytes).map_err(|error| broken(error.to_string()))?;
             let place = (height, number);
             let now_s = block.timestamp_ns / 1_000_000_000;
-            apply_transaction(chain, (vault, place, now_s), &transaction, requests)
+            apply_transaction(chain, vault, place, now_s, &transaction, requests)
                 .map_err(broken)?;
         }
         Ok(())
@@ -374,8 +373,7 @@ impl Checker {
 }
 
 fn apply_transaction(
-    chain: &mut Chain,
-    (vault, place, now_s): (VaultRef, (u64, u32), u64),
+    chain: &mut Chain, vault: VaultRef, place: (u64, u32), now_s: u64,
     transaction: &Transaction,
     requests: &mut [TrackedRequest],
 ) -> Result<(), String> {
@@ -400,7 +398,7 @@ fn apply_transaction(
         if operation != wanted {
             return Err(format!("{} has different operations", transaction.actor));
         }
-        let expected = chain.execute((place.0, now_s), operation)?;
+        let expected = chain.execute(place.0, now_s, operation)?;
         if expected != *outcome {
             return Err(format!("{operation:?} returned {outcome:?}, expected {expected:?}"));
         }

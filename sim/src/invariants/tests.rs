@@ -41,7 +41,7 @@ fn hard_state(term: u64, vote: u64) -> HardState {
     HardState { term, vote, commit: 5 }
 }
 
-fn message(kind: u64, from: u64, to: u64, (term, index): (u64, u64)) -> RaftMessage {
+fn message(kind: u64, from: u64, to: u64, term: u64, index: u64) -> RaftMessage {
     let payload = WireMessage { kind, to, from, term, index, ..WireMessage::default() };
     let (from, to, payload) = (ReplicaId(from), ReplicaId(to), payload.encode_to_vec());
     RaftMessage { shard: SHARD, from, to, payload, ..RaftMessage::default() }
@@ -69,7 +69,7 @@ fn committed(entries: Vec<LogEntry>) -> CommittedEntries {
 #[test]
 fn vote_is_durable_before_sending_and_unique_per_term() {
     let mut checker = started();
-    let vote = |to| message(VOTE_RESPONSE, 1, to, (6, 0));
+    let vote = |to| message(VOTE_RESPONSE, 1, to, 6, 0);
     assert_eq!(name(checker.sent(&vote(2))), "voted before durable");
     checker.persisted(ReplicaId(1), &persist(Vec::new(), hard_state(6, 2)));
     assert_eq!(name(checker.sent(&vote(2))), "");
@@ -81,7 +81,7 @@ fn vote_is_durable_before_sending_and_unique_per_term() {
 #[test]
 fn ack_requires_durable_entries_and_live_replica() {
     let mut checker = started();
-    let ack = |term, index| message(APPEND_RESPONSE, 2, 1, (term, index));
+    let ack = |term, index| message(APPEND_RESPONSE, 2, 1, term, index);
     assert_eq!(name(checker.sent(&ack(5, 5))), "");
     assert_eq!(name(checker.sent(&ack(5, 7))), "acknowledged before durable");
     assert_eq!(name(checker.sent(&ack(6, 5))), "acknowledged before durable");
@@ -98,7 +98,7 @@ fn ack_requires_durable_entries_and_live_replica() {
 #[test]
 fn ack_of_past_term_is_allowed_but_not_of_future_term() {
     let mut checker = started();
-    let ack = |term, index| message(APPEND_RESPONSE, 2, 1, (term, index));
+    let ack = |term, index| message(APPEND_RESPONSE, 2, 1, term, index);
     checker.persisted(ReplicaId(2), &persist(vec![entry(6, 7, b"c")], hard_state(7, 0)));
     assert_eq!(name(checker.sent(&ack(6, 8))), "");
     assert_eq!(name(checker.sent(&ack(7, 6))), "");
@@ -133,7 +133,7 @@ fn leader_is_unique_per_term_and_elected_by_quorum() {
     assert_eq!(name(checker.status(&status(1, Role::Leader, 6))), "elected by a quorum");
     let mut checker = started();
     checker.persisted(ReplicaId(2), &persist(Vec::new(), hard_state(6, 1)));
-    assert_eq!(name(checker.sent(&message(VOTE_RESPONSE, 2, 1, (6, 0)))), "");
+    assert_eq!(name(checker.sent(&message(VOTE_RESPONSE, 2, 1, 6, 0))), "");
     assert_eq!(name(checker.status(&status(1, Role::Leader, 6))), "");
     assert_eq!(name(checker.status(&status(1, Role::Leader, 6))), "");
     assert_eq!(name(checker.status(&status(3, Role::Leader, 6))), "one leader per term");
@@ -150,12 +150,12 @@ fn joint_configuration_needs_both_quorums() {
     let mut joint = status(1, Role::Leader, 6);
     joint.conf_state = ConfState { voters: vec![1, 4, 5], ..ConfState::default() };
     joint.conf_state.voters_outgoing = vec![1, 2, 3];
-    assert_eq!(name(checker.sent(&message(VOTE_RESPONSE, 4, 1, (6, 0)))), "");
+    assert_eq!(name(checker.sent(&message(VOTE_RESPONSE, 4, 1, 6, 0))), "");
     assert_eq!(name(checker.status(&joint)), "elected by a quorum");
     joint.term = 7;
     for voter in [2, 4] {
         checker.persisted(ReplicaId(voter), &persist(Vec::new(), hard_state(7, 1)));
-        assert_eq!(name(checker.sent(&message(VOTE_RESPONSE, voter, 1, (7, 0)))), "");
+        assert_eq!(name(checker.sent(&message(VOTE_RESPONSE, voter, 1, 7, 0))), "");
     }
     assert_eq!(name(checker.status(&joint)), "");
 }

@@ -139,7 +139,7 @@ async fn add_vault<W: Write>(
     let proofs = (place_proof.as_ref(), &tip.saved_proof());
     let mut out = writer.begin(place, chain, proofs).map_err(failed)?;
     while next < end {
-        let blocks = match client.block_bytes(vault, (next, end)).await {
+        let blocks = match client.block_bytes(vault, next, end).await {
             Err(error) => {
                 listed.confirm_gone(client, error).await?;
                 writer.abandon(&out).map_err(failed)?;

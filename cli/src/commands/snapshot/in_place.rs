@@ -125,7 +125,7 @@ async fn changed_since(client: &Client, vault: &VaultSummary) -> Result<Content,
     }
     let mut next = last;
     while next <= height {
-        for block in client.block_bytes(name, (next, height + 1)).await? {
+        for block in client.block_bytes(name, next, height + 1).await? {
             if next == last && hash::leaf(&block.header).to_string() != vault.block_hash {
                 return Err(other());
             }

@@ -37,14 +37,13 @@ pub struct LogStart {
 /// last entry row, if any; `log_bytes` estimates the size of a range of entries. Fails if the corruption is more
 /// extensive, or if the replica has been removed from the shard.
 pub fn load_replica(
-    view: &impl StateView,
-    (node, shard): (NodeId, ShardId),
+    view: &impl StateView, node: NodeId, shard: ShardId,
     last_entry: Option<u64>,
     log_bytes: impl Fn(u64, u64) -> u64,
 ) -> Result<LoadedReplica, ShardRowsError> {
-    let head = match ShardHead::read(view, (node, shard), last_entry) {
+    let head = match ShardHead::read(view, node, shard, last_entry) {
         // The replica has left the shard, or its hard state is also lost.
-        Err(reason) => match ShardHead::without_state(view, (node, shard), last_entry) {
+        Err(reason) => match ShardHead::without_state(view, node, shard, last_entry) {
             Ok(head) if is_row_unreadable(view, shard) => head,
             _ => return Err(reason),
         },
@@ -94,8 +93,7 @@ impl LostLog {
     /// Computes the restart state of a replica whose log is unreadable. `promise` is the copy of its term in the meta
     /// column family. Returns `None` if its last term or its state is also unknown.
     pub fn new(
-        view: &impl StateView,
-        (node, shard): (NodeId, ShardId),
+        view: &impl StateView, node: NodeId, shard: ShardId,
         promise: PromiseRow,
     ) -> Option<LostLog> {
         let row = shard_row(view, shard).ok()?;
@@ -139,7 +137,8 @@ mod tests {
     };
     use crate::view::{DamagedRows, MemoryRows, RowWrite};
 
-    const HERE: (NodeId, ShardId) = (NodeId(1), ShardId(3));
+    const NODE: NodeId = NodeId(1);
+    const SHARD: ShardId = ShardId(3);
 
     fn put(key: Vec<u8>, value: Vec<u8>) -> RowWrite {
         RowWrite { family: Family::Raft, key, value: Some(value) }
@@ -148,77 +147,77 @@ mod tests {
     fn entry(index: u64, term: u64) -> RowWrite {
         let (kind, data, checksum) = (EntryKind::Normal, Vec::new(), None);
         let entry = LogEntry { index, term, kind, data, checksum };
-        put(raft_entry_key(HERE.1, index), encode_raft_entry(&entry))
+        put(raft_entry_key(SHARD, index), encode_raft_entry(&entry))
     }
 
     #[test]
     fn replica_without_state_does_not_start_from_partial_log() {
         let replicas = [1, 2, 3].map(|id| Replica { replica_id: ReplicaId(id), node: NodeId(id) });
-        let new = ReplicaBoot::new_shard(HERE.1, ReplicaId(1), replicas.to_vec());
+        let new = ReplicaBoot::new_shard(SHARD, ReplicaId(1), replicas.to_vec());
         let mut rows = MemoryRows::default();
         rows.write(first_rows(&new));
         rows.write((6..=10).map(|index| entry(index, 7)));
         let hard_state = HardState { term: 7, vote: 0, commit: 10 };
-        rows.write([put(raft_hard_state_key(HERE.1), encode_hard_state(&hard_state))]);
+        rows.write([put(raft_hard_state_key(SHARD), encode_hard_state(&hard_state))]);
         let unreadable = Some(vec![99]);
         rows.write([RowWrite {
             family: Family::Vaults,
-            key: shard_row_key(HERE.1),
+            key: shard_row_key(SHARD),
             value: unreadable,
         }]);
-        let whole = load_replica(&rows, HERE, Some(10), |_, _| 0).unwrap();
+        let whole = load_replica(&rows, NODE, SHARD, Some(10), |_, _| 0).unwrap();
         assert!(is_without_state(&whole.record), "its log is enough");
-        let rows = DamagedRows { rows, damaged: raft_entry_key(HERE.1, 8) };
-        let read = load_replica(&rows, HERE, Some(10), |_, _| 0);
+        let rows = DamagedRows { rows, damaged: raft_entry_key(SHARD, 8) };
+        let read = load_replica(&rows, NODE, SHARD, Some(10), |_, _| 0);
         assert!(matches!(read, Err(ShardRowsError::Read(_))), "{read:?}");
     }
 
     #[test]
     fn corrupt_unapplied_entry_resets_log_and_suspends_voting() {
         let replicas = [1, 2, 3].map(|id| Replica { replica_id: ReplicaId(id), node: NodeId(id) });
-        let new = ReplicaBoot::new_shard(HERE.1, ReplicaId(1), replicas.to_vec());
+        let new = ReplicaBoot::new_shard(SHARD, ReplicaId(1), replicas.to_vec());
         let mut rows = MemoryRows::default();
         rows.write(first_rows(&new));
         rows.write((6..=10).map(|index| entry(index, 7)));
-        let damaged = raft_entry_key(HERE.1, 9);
+        let damaged = raft_entry_key(SHARD, 9);
         let mut rows = DamagedRows { rows, damaged };
-        let read = load_replica(&rows, HERE, Some(10), |_, _| 0);
+        let read = load_replica(&rows, NODE, SHARD, Some(10), |_, _| 0);
         assert!(matches!(read, Err(ShardRowsError::Read(_))), "{read:?}");
 
-        let unknown = LostLog::new(&rows, HERE, PromiseRow::default());
+        let unknown = LostLog::new(&rows, NODE, SHARD, PromiseRow::default());
         assert!(unknown.is_none(), "it could vote twice in a term");
         let promise = PromiseRow { term: 8, lost_term: 0 };
-        let lost = LostLog::new(&rows, HERE, promise).unwrap();
+        let lost = LostLog::new(&rows, NODE, SHARD, promise).unwrap();
         assert_eq!(lost.hard_state, HardState { term: 9, vote: 1, commit: 5 });
         rows.rows.write((6..=10).map(|index| {
-            let key = raft_entry_key(HERE.1, index);
+            let key = raft_entry_key(SHARD, index);
             RowWrite { family: Family::Raft, key, value: None }
         }));
         rows.rows.write([
-            put(raft_hard_state_key(HERE.1), encode_hard_state(&lost.hard_state)),
-            put(raft_local_key(HERE.1), lost.local.encode()),
+            put(raft_hard_state_key(SHARD), encode_hard_state(&lost.hard_state)),
+            put(raft_local_key(SHARD), lost.local.encode()),
         ]);
-        let record = load_replica(&rows, HERE, None, |_, _| 0).unwrap().record;
+        let record = load_replica(&rows, NODE, SHARD, None, |_, _| 0).unwrap().record;
         assert_eq!((record.applied, record.last_index), (5, 5));
         assert_eq!(lost_term(&record, lost.promise), 8, "it may have acknowledged what it lost");
         rows.rows.write([entry(6, 9)]);
-        let record = load_replica(&rows, HERE, Some(6), |_, _| 0).unwrap().record;
+        let record = load_replica(&rows, NODE, SHARD, Some(6), |_, _| 0).unwrap().record;
         assert_eq!(lost_term(&record, lost.promise), 0, "it has caught up");
     }
 
     #[test]
     fn corrupt_log_is_reset_before_first_election() {
-        let here = Replica { replica_id: ReplicaId(1), node: HERE.0 };
-        let new = ReplicaBoot::new_shard(HERE.1, here.replica_id, vec![here]);
-        for damaged in [raft_hard_state_key(HERE.1), raft_local_key(HERE.1)] {
+        let here = Replica { replica_id: ReplicaId(1), node: NODE };
+        let new = ReplicaBoot::new_shard(SHARD, here.replica_id, vec![here]);
+        for damaged in [raft_hard_state_key(SHARD), raft_local_key(SHARD)] {
             let mut rows = MemoryRows::default();
             rows.write(first_rows(&new));
             let rows = DamagedRows { rows, damaged };
-            let read = load_replica(&rows, HERE, None, |_, _| 0);
+            let read = load_replica(&rows, NODE, SHARD, None, |_, _| 0);
             assert!(matches!(read, Err(ShardRowsError::Read(_))), "{read:?}");
-            let promise = rows.get(Family::Meta, &promise_key(HERE.1)).unwrap();
+            let promise = rows.get(Family::Meta, &promise_key(SHARD)).unwrap();
             let promise = PromiseRow::decode(&promise.expect("a second copy of the term")).unwrap();
-            let lost = LostLog::new(&rows, HERE, promise).expect("its term is known");
+            let lost = LostLog::new(&rows, NODE, SHARD, promise).expect("its term is known");
             assert_eq!(lost.hard_state, HardState { term: 6, vote: 1, commit: 5 });
             assert_eq!(lost.promise, PromiseRow { term: 6, lost_term: 5 });
         }

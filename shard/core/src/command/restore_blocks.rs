@@ -95,7 +95,7 @@ impl ReplicatedCommand for RestoreBlocks {
         let RestoreBlocks { log_epoch, retention_blocks, blocks } = command;
         for block in blocks {
             let added = match context.batch.state() {
-                None => create(&block.header, (log_epoch, retention_blocks), context)?,
+                None => create(&block.header, log_epoch, retention_blocks, context)?,
                 Some(_) => add(block, context)?,
             };
             if let Err(refusal) = added {
@@ -130,8 +130,7 @@ fn rows_of(transaction: &Transaction, batch: &mut VaultBatch) -> (Vec<Target>, O
 
 /// Creates the vault with its original first block.
 fn create(
-    header: &BlockHeader,
-    (log_epoch, retention_blocks): (u64, u64),
+    header: &BlockHeader, log_epoch: u64, retention_blocks: u64,
     context: &mut CommandContext<'_>,
 ) -> Result<Result<(), RestoreRejection>, ApplyFault> {
     let height = header.height;

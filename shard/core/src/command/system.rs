@@ -334,7 +334,7 @@ impl EntityView for BatchEntities<'_> {
             let key = StateKey::as_entity(key).ok_or_else(malformed)?;
             Ok(value.is_none_or(|value| visit(key, value)))
         };
-        try_scan(self.view, Family::Latest, (&from, &prefix_end(&all)), |key, row| {
+        try_scan(self.view, Family::Latest, &from, &prefix_end(&all), |key, row| {
             let key = key.get(VaultRef::LEN..).ok_or_else(malformed)?;
             if key == after.as_bytes() {
                 return Ok(true);

@@ -66,7 +66,7 @@ impl<'a> Check<'a> {
                 self.extend(chain, header, hash::leaf(&bytes), &mut rows)?;
             }
             if height >= first_body
-                && !self.body(&mut rows.bodies, (&header, &bytes), replay.as_mut())?
+                && !self.body(&mut rows.bodies, &header, &bytes, replay.as_mut())?
             {
                 replay = None;
             }
@@ -188,8 +188,7 @@ impl<'a> Check<'a> {
     /// Checks a block's transactions. True if it could be replayed.
     fn body(
         &mut self,
-        bodies: &mut RowCursor<'_>,
-        (header, header_bytes): (&BlockHeader, &[u8]),
+        bodies: &mut RowCursor<'_>, header: &BlockHeader, header_bytes: &[u8],
         replay: Option<&mut Replay>,
     ) -> Result<bool, Halt> {
         let height = header.height;

@@ -64,7 +64,7 @@ pub fn expiry_step(
     }
     let end = prefix_end(&latest_key(vault, &entities));
     let (mut step, mut rows, mut bytes) = (ExpiryStep::default(), 0, 0);
-    try_scan(view, Family::Latest, (&from, &end), |key, row| {
+    try_scan(view, Family::Latest, &from, &end, |key, row| {
         let key = StateKey::as_entity(&key[VaultRef::LEN..]).ok_or_else(malformed)?;
         let record = record_of(row)?;
         (rows, bytes) = (rows + 1, bytes + row.len());
@@ -93,7 +93,7 @@ pub fn expiry(
     vault_row(view, vault)?;
     let from = latest_key(vault, &StateKey::entity_prefix(""));
     let mut found = Expiry::default();
-    try_scan(view, Family::Latest, (&from, &prefix_end(&from)), |key, row| {
+    try_scan(view, Family::Latest, &from, &prefix_end(&from), |key, row| {
         let record = record_of(row)?;
         if record.is_expired(time_s) && found.expired.len() < max {
             let key = StateKey::as_entity(&key[VaultRef::LEN..]).ok_or_else(malformed)?;

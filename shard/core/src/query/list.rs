@@ -101,7 +101,7 @@ pub fn entities(
     let prefix = StateKey::entity_prefix(prefix);
     let is_tip = height == row.height;
     let rows_max = if is_tip { usize::MAX } else { limits.rows_max };
-    let list = List::new(view, vault, &prefix, (height, is_tip)).with_rows(rows_max);
+    let list = List::new(view, vault, &prefix, height, is_tip).with_rows(rows_max);
     let cut_at = list.visit(limits.after, &mut |key, record, value| {
         if record.is_expired(time_s) && !include_expired {
             return Ok(ControlFlow::Continue(()));
@@ -133,7 +133,7 @@ pub fn relationships(
         (None, _, None) => StateKey::all_by_resource(),
     };
     let mut page = PageBuilder::new(height, limits);
-    let list = List::new(view, vault, &prefix, (height, height == row.height));
+    let list = List::new(view, vault, &prefix, height, height == row.height);
     let list = list.with_rows(limits.rows_max);
     let cut_at = list.visit(limits.after, &mut |key, record, _| {
         let parts = StateKey::as_relationship(key)
@@ -231,8 +231,7 @@ impl<'a> List<'a> {
     pub(super) fn new(
         view: &'a dyn StateView,
         vault: VaultRef,
-        prefix: &'a [u8],
-        (height, is_tip): (u64, bool),
+        prefix: &'a [u8], height: u64, is_tip: bool,
     ) -> List<'a> {
         List { view, vault, prefix, height, is_tip, rows_left: Cell::new(usize::MAX) }
     }
@@ -299,7 +298,7 @@ impl<'a> List<'a> {
     ) -> Result<Option<Vec<u8>>, ReadFault> {
         let (first, end) = (latest_key(self.vault, from), self.latest_end());
         let mut last = None;
-        try_scan(self.view, Family::Latest, (&first, &end), |key, row| {
+        try_scan(self.view, Family::Latest, &first, &end, |key, row| {
             let key = &key[VaultRef::LEN..];
             self.count_row();
             let (record, value) = from_latest(row)?;
@@ -346,7 +345,7 @@ impl<'a> List<'a> {
     ) -> Result<Option<Vec<u8>>, ReadFault> {
         let (first, end) = (latest_key(self.vault, from), self.latest_end());
         let (mut seen, mut bound) = (0, None);
-        try_scan(self.view, Family::Latest, (&first, &end), |key, row| {
+        try_scan(self.view, Family::Latest, &first, &end, |key, row| {
             let key = &key[VaultRef::LEN..];
             self.count_row();
             let (record, value) = from_latest(row)?;
@@ -379,7 +378,7 @@ impl<'a> List<'a> {
         let mut keys = HistoryKeys { seen: 0, keys_max, current: Vec::new(), idle_rows: 0 };
         loop {
             let mut next = HistoryStep::End;
-            try_scan(self.view, Family::History, (&first, &end), |row_key, row| {
+            try_scan(self.view, Family::History, &first, &end, |row_key, row| {
                 self.count_row();
                 next = self.history_row(row_key, row, &mut keys, found)?;
                 Ok(matches!(next, HistoryStep::Row))
@@ -476,7 +475,7 @@ pub fn resources(
     let row = vault_row(view, vault)?;
     let height = read_height(&row, at_height)?;
     let prefix = StateKey::resource_type_prefix(resource_type);
-    let list = List::new(view, vault, &prefix, (height, height == row.height));
+    let list = List::new(view, vault, &prefix, height, height == row.height);
     let list = list.with_rows(limits.rows_max);
     let mut page = PageBuilder::new(height, limits);
     let mut from = match limits.after {

@@ -221,7 +221,7 @@ impl<'a> StateAt<'a> {
 
     fn list(&self, prefix: &'a [u8]) -> List<'a> {
         let StateAt { view, vault, height, .. } = *self;
-        List::new(view, vault, prefix, (height, self.is_tip()))
+        List::new(view, vault, prefix, height, self.is_tip())
     }
 
     fn find(&self, key: &StateKey) -> Result<Option<Version>, ReadFault> {

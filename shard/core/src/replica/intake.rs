@@ -72,8 +72,7 @@ impl RaftReplica {
     /// Decodes and validates a message. `None` means that it is dropped without an error: it is stale, or addressed to
     /// an earlier replica ID.
     pub(super) fn admit(
-        &mut self,
-        (from, now): (NodeId, Now),
+        &mut self, from: NodeId, now: Now,
         message: &RaftMessage,
     ) -> Result<Option<Message>, MessageFault> {
         let decoded = Message::decode(message.payload.as_slice());
@@ -220,8 +219,7 @@ fn check_entry(
     let kind = kind_of(entry);
     if !entry.context.is_empty() {
         let reported = checksum_of(entry).ok_or(CHECKSUM_DIFFERS)?;
-        let place = (entry.index, entry.term);
-        if entry_checksum(shard, place, kind, &entry.data) != reported {
+        if entry_checksum(shard, entry.index, entry.term, kind, &entry.data) != reported {
             return Err(CHECKSUM_DIFFERS);
         }
     }
@@ -345,8 +343,7 @@ impl RaftReplica {
         assert_eq!(self.raw.raft.state, StateRole::Leader, "only a leader proposes (trap 15)");
         let before = self.raw.raft.raft_log.last_index();
         self.pace.spend(data.len());
-        let place = (before + 1, self.raw.raft.term);
-        let context = checksum_context(self.shard, place, EntryKind::Normal, &data);
+        let context = checksum_context(self.shard, before + 1, self.raw.raft.term, EntryKind::Normal, &data);
         if self.raw.propose(context, data).is_err() {
             // Too much is uncommitted (trap 16). Nothing was appended.
             assert_eq!(

@@ -60,7 +60,8 @@ impl LeaderVerification {
                 waiting.silent_ticks = 0;
                 let is_alone = waiting.ticks >= ALONE_TIMEOUTS * election_ticks;
                 if is_alone {
-                    self.answered(leader);
+                    let (replica_id, node) = leader;
+self.answered(replica_id, node);
                 }
                 is_alone
             }
@@ -73,7 +74,7 @@ impl LeaderVerification {
         }
     }
 
-    fn answered(&mut self, (leader, node): (u64, NodeId)) {
+    fn answered(&mut self, leader: u64, node: NodeId) {
         // A replica that is unaware of its removal never has a leader again, so such a response is ignored.
         if leader == raft::INVALID_ID {
             return;
@@ -126,7 +127,7 @@ impl RaftReplica {
         }
         for (&id, &node) in &self.table {
             if id != self.replica_id.0 {
-                effects.messages.push(self.word((ReplicaId(id), node), QUESTION.to_vec()));
+                effects.messages.push(self.word(ReplicaId(id), node, QUESTION.to_vec()));
             }
         }
     }
@@ -151,12 +152,12 @@ impl RaftReplica {
                 (QUESTION, ([], [])) => {
                     let (leader, node) = self.followed();
                     let answer = [ANSWER, &leader.to_be_bytes(), &node.0.to_be_bytes()];
-                    effects.messages.push(self.word((message.from, from), answer.concat()));
+                    effects.messages.push(self.word(message.from, from, answer.concat()));
                     None
                 }
                 (ANSWER, ([leader, node], [])) => {
                     let node = NodeId(u64::from_be_bytes(*node));
-                    self.introductions.answered((u64::from_be_bytes(*leader), node));
+                    self.introductions.answered(u64::from_be_bytes(*leader), node);
                     None
                 }
                 (WAKE_REQUEST, ([], [])) => {
@@ -181,7 +182,7 @@ impl RaftReplica {
         }
     }
 
-    pub(super) fn word(&self, (to, node): (ReplicaId, NodeId), payload: Vec<u8>) -> OutMessage {
+    pub(super) fn word(&self, to: ReplicaId, node: NodeId, payload: Vec<u8>) -> OutMessage {
         let (shard, from) = (self.shard, self.replica_id);
         let message = RaftMessage { shard, from, to, payload, ..RaftMessage::default() };
         OutMessage { node, lane: Lane::Control, message }

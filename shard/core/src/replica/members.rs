@@ -140,9 +140,9 @@ impl RaftReplica {
         }
         if let Some(change) = self.conf_change(epoch, change) {
             let raft = &self.raw.raft;
-            let place = (raft.raft_log.last_index() + 1, raft.term);
+            let (index, term) = (raft.raft_log.last_index() + 1, raft.term);
             let (kind, data) = (EntryKind::ConfChangeV2, change.encode_to_vec());
-            let context = checksum_context(self.shard, place, kind, &data);
+            let context = checksum_context(self.shard, index, term, kind, &data);
             // Like any proposal, this is rejected only if too much is uncommitted. The caller then retries.
             let _ = self.raw.propose_conf_change(context, change);
         }

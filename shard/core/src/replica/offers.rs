@@ -200,7 +200,7 @@ impl Offers {
     }
 
     /// The receiver is alive, and has everything up to an offset in a file.
-    pub(super) fn progress(&mut self, id: SnapshotId, (file, offset): (u32, u64)) {
+    pub(super) fn progress(&mut self, id: SnapshotId, file: u32, offset: u64) {
         for offer in self.offers.values_mut() {
             if let Offer::Sent { files, idle_ticks } = offer
                 && files.manifest.id == id

@@ -206,7 +206,7 @@ impl RaftReplica {
         }
         if mem::take(&mut self.quiescence.is_wake_request_due) && !leads && !self.is_stopping() {
             let leader = self.raw.raft.leader_id;
-            let request = |node| self.word((ReplicaId(leader), node), WAKE_REQUEST.to_vec());
+            let request = |node| self.word(ReplicaId(leader), node, WAKE_REQUEST.to_vec());
             effects.messages.extend(self.node_of(leader).map(request));
         }
         let has_changed =

@@ -244,8 +244,8 @@ impl RaftReplica {
     }
 
     /// The receiver of a snapshot is alive, and has everything up to this offset of this file.
-    pub(crate) fn snapshot_progress(&mut self, id: SnapshotId, place: (u32, u64)) {
-        self.raw.store().offers.borrow_mut().progress(id, place);
+    pub(crate) fn snapshot_progress(&mut self, id: SnapshotId, file: u32, offset: u64) {
+        self.raw.store().offers.borrow_mut().progress(id, file, offset);
     }
 
     /// One tick of the offers; failed ones are reported to raft. True if raft has something to do.

@@ -37,8 +37,7 @@ fn first_random(seed: u64, shard: ShardId, replica_id: ReplicaId) -> u64 {
 
 /// Every limit and safeguard is set: the library's defaults have none (trap 1), and bytes in flight are bounded only by
 /// messages times their size (trap 22).
-fn raft_config(
-    (shard, replica_id): (ShardId, ReplicaId),
+fn raft_config(shard: ShardId, replica_id: ReplicaId,
     applied: u64,
     config: &CoreConfig,
 ) -> Config {
@@ -78,8 +77,7 @@ impl RaftReplica {
             boot.truncated,
             boot.term_runs,
             boot.applied,
-            boot.entries,
-            (boot.log_bytes, config.cache_bytes_per_shard),
+            boot.entries, boot.log_bytes, config.cache_bytes_per_shard,
         );
         assert_eq!(cache.last_index(), boot.last_index, "the boot record holds the whole tail");
         let storage = LogStorage {
@@ -89,7 +87,7 @@ impl RaftReplica {
             contexts: RefCell::default(),
             offers: RefCell::default(),
         };
-        let settings = raft_config((shard, replica_id), boot.applied, config);
+        let settings = raft_config(shard, replica_id, boot.applied, config);
         let raw = RawNode::new(&settings, storage, &silent_logger())
             .expect("the configuration is valid and the log cache cannot fail");
         let mut replica = RaftReplica {

@@ -154,8 +154,7 @@ impl LogCache {
         truncated: (u64, u64),
         term_runs: Vec<(u64, u64)>,
         applied: u64,
-        entries: Vec<LogEntry>,
-        (applied_bytes, bytes_max): (u64, usize),
+        entries: Vec<LogEntry>, applied_bytes: u64, bytes_max: usize,
     ) -> LogCache {
         let last = entries.last().map_or(applied, |entry| entry.index);
         assert!(applied >= truncated.0, "the log begins at or before what is applied");
@@ -276,7 +275,7 @@ impl LogCache {
     /// Resets the log after a snapshot.
     pub(super) fn reset(&mut self, truncated: (u64, u64)) {
         assert!(truncated.0 > self.applied, "a snapshot is ahead of what is applied");
-        *self = LogCache::new(truncated, Vec::new(), truncated.0, Vec::new(), (0, self.bytes_max));
+        *self = LogCache::new(truncated, Vec::new(), truncated.0, Vec::new(), 0, self.bytes_max);
     }
 
     pub(super) fn log_bytes(&self) -> u64 {
@@ -458,19 +457,18 @@ pub(super) fn from_raft_entry(shard: ShardId, mut entry: eraftpb::Entry) -> LogE
 /// without checksums.
 pub(super) fn seal(shard: ShardId, entry: &mut eraftpb::Entry) {
     if entry.context.is_empty() {
-        let place = (entry.index, entry.term);
-        entry.context = checksum_context(shard, place, kind_of(entry), &entry.data);
+        entry.context = checksum_context(shard, entry.index, entry.term, kind_of(entry), &entry.data);
     }
 }
 
 /// The checksum of an entry that is about to be proposed, in raft's encoding.
 pub(super) fn checksum_context(
     shard: ShardId,
-    place: (u64, u64),
+    index: u64, term: u64,
     kind: EntryKind,
     data: &[u8],
 ) -> Vec<u8> {
-    entry_checksum(shard, place, kind, data).to_be_bytes().to_vec()
+    entry_checksum(shard, index, term, kind, data).to_be_bytes().to_vec()
 }
 
 /// The checksum stored with an entry; `None` if it has none.
@@ -529,7 +527,7 @@ mod tests {
 
     #[test]
     fn append_replaces_suffix_and_returns_range_to_delete() {
-        let mut log = LogCache::new((5, 5), vec![], 5, vec![], (0, 1 << 20));
+        let mut log = LogCache::new((5, 5), vec![], 5, vec![], 0, 1 << 20);
         assert_eq!(log.append(&[entry(6, 6), entry(7, 6), entry(8, 6), entry(9, 6)]), None);
         assert_eq!(log.append(&[entry(7, 8)]), Some((8, 9)));
         assert_eq!(log.last_index(), 7);
@@ -543,13 +541,13 @@ mod tests {
     #[test]
     #[should_panic(expected = "log terms must not decrease")]
     fn append_panics_on_decreasing_term() {
-        let mut log = LogCache::new((5, 5), vec![], 5, vec![], (0, 1 << 20));
+        let mut log = LogCache::new((5, 5), vec![], 5, vec![], 0, 1 << 20);
         log.append(&[entry(6, 7), entry(7, 6)]);
     }
 
     #[test]
     fn cache_evicts_only_applied_entries() {
-        let mut log = LogCache::new((5, 5), vec![], 5, vec![], (0, 250));
+        let mut log = LogCache::new((5, 5), vec![], 5, vec![], 0, 250);
         log.append(&(6..=10).map(|index| entry(index, 6)).collect::<Vec<_>>());
         log.applied_to(7);
         assert_eq!(indexes(&log.entries(8, 11, u64::MAX, false).expect("pinned")), [8, 9, 10]);
@@ -565,7 +563,7 @@ mod tests {
 
     #[test]
     fn truncate_drops_terms_and_bytes_of_prefix() {
-        let mut log = LogCache::new((5, 5), vec![], 5, vec![], (0, 1 << 20));
+        let mut log = LogCache::new((5, 5), vec![], 5, vec![], 0, 1 << 20);
         log.append(&(6..=105).map(|index| entry(index, 6)).collect::<Vec<_>>());
         log.append(&(106..=205).map(|index| entry(index, 7)).collect::<Vec<_>>());
         log.applied_to(205);
@@ -593,7 +591,7 @@ mod tests {
 
     #[test]
     fn log_size_shrinks_on_suffix_replacement_and_reset() {
-        let mut log = LogCache::new((5, 5), vec![(6, 5)], 8, vec![], (600, 1 << 20));
+        let mut log = LogCache::new((5, 5), vec![(6, 5)], 8, vec![], 600, 1 << 20);
         assert_eq!(log.log_bytes(), 600);
         log.append(&(9..=108).map(|index| entry(index, 6)).collect::<Vec<_>>());
         log.append(&[entry(19, 8)]);

@@ -39,7 +39,7 @@ pub(super) fn report(
     // Replicas 2 and 3 live on the nodes with their numbers; unknown peers send from node 2.
     let node = NodeId(if from == 3 { 3 } else { 2 });
     let message = to_first(from, message.encode_to_vec());
-    replica.step((node, Now::default()), &message, &Peers::default(), &mut effects);
+    replica.step(node, Now::default(), &message, &Peers::default(), &mut effects);
     replica.collect(Now::default(), &mut effects);
     effects
 }

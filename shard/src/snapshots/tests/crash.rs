@@ -159,8 +159,7 @@ fn leftover_install_files_are_removed_at_startup() {
         let store = open_store(directory.path());
         let snapshots = SnapshotStore::open(
             directory.path(),
-            CLUSTER,
-            (all.node.metrics.clone(), Arc::default()),
+            CLUSTER, all.node.metrics.clone(), Arc::default(),
         );
         let snapshots = snapshots.unwrap();
         snapshots.remove_outdated(&store).unwrap();

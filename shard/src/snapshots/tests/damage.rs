@@ -111,7 +111,7 @@ impl SnapshotParts {
         let directory = TempDir::new().unwrap();
         let metrics = Arc::new(Metrics::default());
         let snapshots =
-            SnapshotStore::open(directory.path(), CLUSTER, (metrics, Arc::default())).unwrap();
+            SnapshotStore::open(directory.path(), CLUSTER, metrics, Arc::default()).unwrap();
         let mut staging = snapshots.receive(&self.manifest)?;
         for (file, bytes) in (0..).zip(&self.files) {
             if !bytes.is_empty() {

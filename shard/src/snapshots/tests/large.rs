@@ -58,7 +58,7 @@ fn a_large_snapshot_is_created_verified_and_installed_in_little_memory() {
 fn measure(directory: &Path) {
     let store = open_store(directory);
     let metrics = Arc::new(Metrics::default());
-    let outgoing = SnapshotStore::open(directory, CLUSTER, (metrics, Arc::default())).unwrap();
+    let outgoing = SnapshotStore::open(directory, CLUSTER, metrics, Arc::default()).unwrap();
     let never = AtomicBool::new(false);
     let (cut, manifest) = growth_kib(|| outgoing.create(&store, &wanted(), &never).unwrap());
     assert!(manifest.bytes() > 2 * VALUES * VALUE_BYTES as u64);

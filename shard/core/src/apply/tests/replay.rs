@@ -123,8 +123,7 @@ fn found(change: impl FnOnce(&mut Vec<RawBlock>)) -> (u64, Option<u32>, Option<u
 }
 
 fn change(
-    chain: &mut [RawBlock],
-    (height, place): (usize, usize),
+    chain: &mut [RawBlock], height: usize, place: usize,
     by: impl FnOnce(&mut Transaction),
 ) {
     let bytes = &mut chain[height].transactions[place];
@@ -142,7 +141,7 @@ fn operation(transaction: &mut Transaction, place: usize) -> (&mut Operation, &m
 
 #[test]
 fn replay_detects_forged_transactions() {
-    let other = |chain: &mut Vec<RawBlock>, at, by: fn(&mut Transaction)| change(chain, at, by);
+    let other = |chain: &mut Vec<RawBlock>, (height, place), by: fn(&mut Transaction)| change(chain, height, place, by);
     let outcome = found(|chain| other(chain, (1, 1), |it| *operation(it, 1).1 = Outcome::Created));
     assert_eq!(outcome, (1, Some(1), Some(1), "outcome"));
     let value = found(|chain| {
@@ -270,7 +269,7 @@ fn replay_reports_and_applies_recovery() {
     assert_eq!(findings, []);
     let [(height, recovery)] = replay.recoveries() else { panic!("one recovery") };
     assert_eq!((*height, recovery.log_epoch), (last.header.height + 1, 1));
-    change(&mut chain, (last.header.height as usize + 1, 0), |transaction| {
+    change(&mut chain, last.header.height as usize + 1, 0, |transaction| {
         let [AppliedOperation::Recovery(recovery)] = &mut transaction.operations[..] else {
             panic!("a recovery")
         };
@@ -364,7 +363,7 @@ proptest! {
         let mut forged = honest.clone();
         let outcome = Outcome::from_code(code).unwrap();
         let mut is_earlier_form = false;
-        change(&mut forged, (height, place), |it| {
+        change(&mut forged, height, place, |it| {
             let (operation, recorded) = operation(it, number);
             // Blocks of earlier releases report it as not found, which is valid.
             is_earlier_form = matches!(operation, Operation::DeleteEntity { .. })

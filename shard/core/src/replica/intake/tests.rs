@@ -45,7 +45,7 @@ fn message_must_come_from_the_members_node() {
         let message = to_first(2, message.encode_to_vec());
         for (node, expected) in [(NodeId(3), Some(MessageFault::Sender)), (NodeId(2), None)] {
             let (mut replica, mut effects) = (replica(), Effects::default());
-            replica.step((node, Now::default()), &message, &Peers::default(), &mut effects);
+            replica.step(node, Now::default(), &message, &Peers::default(), &mut effects);
             assert_eq!(fault(&effects), expected.as_ref(), "{kind:?} from {node}");
             assert_eq!(replica.status().term, if expected.is_some() { 5 } else { 6 }, "{kind:?}");
         }
@@ -98,8 +98,7 @@ fn other_leaders_are_rejected_while_current_leader_is_active() {
 /// A message of replica 3 that is not a Raft message.
 fn word(replica: &mut RaftReplica, payload: Vec<u8>) -> Effects {
     let mut effects = Effects::default();
-    replica.step(
-        (NodeId(3), Now::default()),
+    replica.step(NodeId(3), Now::default(),
         &to_first(3, payload),
         &Peers::default(),
         &mut effects,

@@ -53,14 +53,14 @@ fn log_limit_grows_with_snapshot_size_and_progress() {
     let mut offers = sent(10_000 * MIB);
     assert_eq!(offers.room(RESERVE), None, "writes are not throttled before the transfer starts");
     let id = SnapshotId([1; 16]);
-    offers.progress(id, (1, 0));
+    offers.progress(id, 1, 0);
     let growth = 10_000 * MIB + RESERVE;
     let room = offers.room(RESERVE).expect("it has begun");
     assert_eq!(room.full, growth);
     assert_eq!(room.free, growth / 4 + growth / 2 / 10);
-    offers.progress(id, (9, 1000 * MIB));
+    offers.progress(id, 9, 1000 * MIB);
     assert_eq!(offers.room(RESERVE).expect("all is sent").free, growth / 4 + growth / 2);
-    offers.progress(id, (3, 0));
+    offers.progress(id, 3, 0);
     assert_eq!(offers.room(RESERVE).expect("asked for again").free, growth / 4 + growth / 2);
 }
 
@@ -112,7 +112,7 @@ fn offer_awaited_by_raft_outlives_the_repair() {
 fn ticks_until_given_up(mut offers: Offers, log_bytes: u64) -> u64 {
     for tick in 0.. {
         if tick % 10 == 0 {
-            offers.progress(SnapshotId([1; 16]), (0, 0));
+            offers.progress(SnapshotId([1; 16]), 0, 0);
         }
         if !offers.tick(&log(log_bytes), |_| Some(0)).is_empty() {
             assert!(
@@ -133,7 +133,7 @@ fn offer_times_out_sooner_when_log_is_too_large() {
     assert_eq!(ticks_until_given_up(sent(bytes), bytes), u64::from(IDLE_TICKS_MAX));
     // A started transfer also gets the time for its installation.
     let mut begun = sent(bytes);
-    begun.progress(SnapshotId([1; 16]), (10, 0));
+    begun.progress(SnapshotId([1; 16]), 10, 0);
     assert_eq!(ticks_until_given_up(begun, 2 * bytes), 1_200 + bytes / CROWDED_BYTES_PER_TICK_MIN);
 }
 
@@ -141,10 +141,10 @@ fn offer_times_out_sooner_when_log_is_too_large() {
 fn slow_transfer_does_not_time_out_while_it_progresses() {
     let mut offers = sent(1000 * MIB);
     for step in 0..100 {
-        offers.progress(SnapshotId([1; 16]), (0, step + 1));
+        offers.progress(SnapshotId([1; 16]), 0, step + 1);
         for _ in 0..1_000 {
             assert_eq!(offers.tick(&log(u64::MAX), |_| Some(0)).len(), 0, "step {step}");
-            offers.progress(SnapshotId([1; 16]), (0, 0));
+            offers.progress(SnapshotId([1; 16]), 0, 0);
         }
     }
 }

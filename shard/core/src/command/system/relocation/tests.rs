@@ -93,7 +93,8 @@ fn faults(script: &Script) -> Vec<SystemCommand> {
     faults
 }
 
-fn successors((script, late, faults_left): &World) -> Vec<World> {
+fn successors(world: &World) -> Vec<World> {
+    let (script, late, faults_left) = world;
     let after = |command: &SystemCommand| {
         let mut script = script.clone();
         script.command(command);
