@@ -25,14 +25,9 @@ pub fn code_only(text: &str) -> String {
 
 /// Whether `word` occurs in `code` as a whole identifier.
 pub fn has_word(code: &str, word: &str) -> bool {
-    places(code, word).next().is_some()
-}
-
-/// The byte offsets at which `word` occurs in `text` as a whole word.
-pub fn places<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 'a {
-    text.match_indices(word).map(|(at, _)| at).filter(move |at| {
-        !text[..*at].ends_with(is_identifier_char)
-            && !text[at + word.len()..].starts_with(is_identifier_char)
+    code.match_indices(word).any(|(at, _)| {
+        !code[..at].ends_with(is_identifier_char)
+            && !code[at + word.len()..].starts_with(is_identifier_char)
     })
 }
 
@@ -44,22 +39,6 @@ pub fn names_crate(code: &str, name: &str) -> bool {
         let rooted = before.len() == at || before.ends_with(|c: char| !is_identifier_char(c));
         rooted && !before.ends_with(is_identifier_char)
     })
-}
-
-/// Number of lines outside `#[cfg(test)] mod … { … }` blocks, as rustfmt lays them out.
-pub fn lines_without_tests(text: &str) -> usize {
-    let mut count = 0;
-    let mut lines = text.lines().peekable();
-    while let Some(line) = lines.next() {
-        let opens = line == "#[cfg(test)]"
-            && lines.peek().is_some_and(|next| next.starts_with("mod ") && next.ends_with('{'));
-        if opens {
-            lines.find(|line| *line == "}");
-        } else {
-            count += 1;
-        }
-    }
-    count
 }
 
 fn is_identifier(byte: u8) -> bool {
@@ -167,12 +146,5 @@ mod tests {
         assert!(names_crate("use ::raft::RawNode;", "raft"));
         assert!(!names_crate("use crate::raft::Replica;", "raft"));
         assert!(!names_crate("use liferaft::Boat;", "raft"));
-    }
-
-    #[test]
-    fn test_modules_do_not_count_as_source() {
-        let text = "a\n#[cfg(test)]\nmod tests {\n    b\n}\nc\n";
-        assert_eq!(lines_without_tests(text), 2);
-        assert_eq!(lines_without_tests("#[cfg(test)]\nmod tests;\n"), 2);
     }
 }

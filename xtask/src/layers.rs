@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::circles::{self, Module};
+use crate::cycles::{self, Module};
 use crate::{Finding, TextFile};
 
 /// The node's layers from lowest to highest. Each may use only itself and those before it.
@@ -32,7 +32,7 @@ pub const LAYERS: &[&str] = &[
 /// Checks the imports of one file of the node.
 pub fn check(file: &TextFile) -> Vec<Finding> {
     let Some(layer) = layer_of(&file.path) else { return Vec::new() };
-    let Module { imports, paths, .. } = circles::read(file);
+    let Module { imports, paths, .. } = cycles::read(file);
     let used = imports.iter().chain(&paths).filter_map(|path| match &path[..] {
         [root, part, ..] if root == "crate" => Some(part.as_str()),
         _ => None,

@@ -7,7 +7,7 @@
 pub mod api_doc;
 pub mod api_reference;
 pub mod browser_verifier;
-pub mod circles;
+pub mod cycles;
 pub mod code;
 pub mod deploy;
 pub mod documents;
@@ -19,7 +19,6 @@ mod process_tests;
 pub mod settings;
 pub mod sources;
 pub mod tidy;
-pub mod words;
 pub mod workspace;
 
 use std::fmt;

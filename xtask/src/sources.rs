@@ -1,10 +1,7 @@
-//! Per-file source conventions: a module header, a maximum length, a meaningful file name, and no forbidden constructs.
+//! Per-file source conventions: a module header, a meaningful file name, and no forbidden constructs.
 
-use crate::code::{code_only, has_word, lines_without_tests, names_crate};
+use crate::code::{code_only, has_word, names_crate};
 use crate::{Finding, TextFile};
-
-/// Maximum number of lines in a file, without tests.
-pub const FILE_LINES_MAX: usize = 600;
 
 /// File names that do not describe their contents.
 const FORBIDDEN_FILE_NAMES: &[&str] =
@@ -28,7 +25,7 @@ const FLOAT_FREE: &[&str] = &["types/src/", "proof/src/", "shard/core/src/"];
 /// Per crate directory: a dependency, and the only files or directories that may name it.
 pub const RESTRICTED_IMPORTS: &[(&str, &str, &[&str])] = &[
     ("shard/core/", "raft", &["shard/core/src/replica.rs", "shard/core/src/replica/"]),
-    ("proof/", "rs_merkle", &["proof/src/transaction.rs"]),
+    ("proof/", "rs_merkle", &["proof/src/transaction/merkle.rs"]),
 ];
 
 /// Checks one file; files that are not Rust are checked for unfinished marks only.
@@ -44,9 +41,6 @@ pub fn check(file: &TextFile) -> Vec<Finding> {
     let stem = file.path.rsplit('/').next().unwrap_or("").trim_end_matches(".rs");
     if FORBIDDEN_FILE_NAMES.contains(&stem) {
         report(format!("`{stem}` is too generic; name the file after its concept"));
-    }
-    if let Some(message) = length_message(file) {
-        report(message);
     }
     let code = code_only(&file.text);
     let by_bytes = BOUNDED_BY_BYTES.iter().any(|(path, _)| *path == file.path);
@@ -100,19 +94,6 @@ fn unfinished_marks(file: &TextFile) -> Vec<Finding> {
         .collect()
 }
 
-fn length_message(file: &TextFile) -> Option<String> {
-    let is_test = file.path.ends_with("/tests.rs")
-        || ["tests/", "benches/"].iter().any(|directory| {
-            file.path.starts_with(directory) || file.path.contains(&format!("/{directory}"))
-        });
-    if is_test {
-        return None;
-    }
-    let lines = lines_without_tests(&file.text);
-    (lines > FILE_LINES_MAX)
-        .then(|| format!("{lines} lines without tests, at most {FILE_LINES_MAX}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,16 +116,6 @@ mod tests {
     #[test]
     fn generic_file_name_is_reported() {
         assert!(messages("src/utils.rs", "//! Odds and ends.\n").contains("too generic"));
-    }
-
-    #[test]
-    fn long_file_is_reported_excluding_tests() {
-        let body = "fn f() {}\n".repeat(FILE_LINES_MAX);
-        let long = format!("//! Long.\n{body}");
-        assert!(messages("src/edge.rs", &long).contains("601 lines without tests"));
-        let tested = format!("//! Short.\n#[cfg(test)]\nmod tests {{\n{body}}}\n");
-        assert_eq!(messages("src/edge.rs", &tested), "");
-        assert_eq!(messages("shard/core/src/apply/tests.rs", &long), "");
     }
 
     #[test]

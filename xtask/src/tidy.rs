@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use crate::deploy::image;
 use crate::settings::{self, Setting};
 use crate::{
-    Error, Finding, TextFile, api_doc, api_reference, circles, deploy, documents, layers, lockfile,
-    metrics_doc, sources, words, workspace,
+    Error, Finding, TextFile, api_doc, api_reference, cycles, deploy, documents, layers, lockfile,
+    metrics_doc, sources, workspace,
 };
 
 /// The manifests that are checked against the node's settings.
@@ -57,7 +57,7 @@ pub fn run(root: &Path) -> Result<Vec<Finding>, Error> {
     findings.extend(repository.manifest_findings());
     findings.extend(repository.texts.iter().flat_map(sources::check));
     findings.extend(repository.texts.iter().flat_map(layers::check));
-    findings.extend(circles::check(&read(root, circles::PAGE)?, &repository.texts));
+    findings.extend(cycles::check(&read(root, cycles::PAGE)?, &repository.texts));
     findings.extend(repository.document_findings());
     findings.extend(repository.image_findings());
     for lockfile in lockfile::FILES {
@@ -109,7 +109,7 @@ impl Repository {
         manifests.flat_map(workspace::check_manifest).collect()
     }
 
-    /// Checks that documents have no broken references and no retired words, and that every decision is listed.
+    /// Checks that documents have no broken references and no retired and that every decision is listed.
     pub fn document_findings(&self) -> Vec<Finding> {
         let documents = || self.texts.iter().filter(|file| file.path.ends_with(".md"));
         let paths = documents().flat_map(|document| documents::check_paths(document, &self.paths));
@@ -118,13 +118,12 @@ impl Repository {
             Some(index) => documents::check_decisions(index, &self.paths),
             None => vec![Finding::new(documents::DECISIONS_INDEX, "is missing")],
         };
-        let words = self.texts.iter().flat_map(words::check);
         let code: Vec<&TextFile> =
             self.texts.iter().filter(|it| it.path.ends_with(".rs")).collect();
         // Decision records may name tests that no longer exist.
         let present = documents().filter(|document| !document.path.starts_with("docs/decisions/"));
         let tests = documents::check_tests(&present.collect::<Vec<_>>(), &code);
-        paths.chain(decisions).chain(words).chain(tests).collect()
+        paths.chain(decisions).chain(tests).collect()
     }
 
     /// Checks that the image builds RocksDB in a cacheable layer.

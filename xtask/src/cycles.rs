@@ -11,7 +11,7 @@ use crate::{Finding, TextFile};
 /// The page with the table.
 pub const PAGE: &str = "DESIGN.md";
 /// A part of the sentence before the table.
-const TABLE: &str = "import each other in a circle";
+const TABLE: &str = "form import cycles";
 /// Maximum length of a chain of re-exports that is followed.
 const EXPORTS_MAX: usize = 8;
 
@@ -37,22 +37,22 @@ pub fn check(page: &TextFile, texts: &[TextFile]) -> Vec<Finding> {
             crates.entry(directory).or_default().insert(path, read(file));
         }
     }
-    let circles: Vec<Vec<&str>> = crates.values().flat_map(cycles_of).collect();
+    let cycles: Vec<Vec<&str>> = crates.values().flat_map(cycles_of).collect();
     let rows = rows(&page.text);
     let mut findings = Vec::new();
-    for circle in &circles {
-        if !rows.iter().any(|row| covers(row, circle)) {
-            let others = circle[1..].join(", ");
+    for cycle in &cycles {
+        if !rows.iter().any(|row| covers(row, cycle)) {
+            let others = cycle[1..].join(", ");
             let message = format!("import cycle with {others}; break it, or add it to {PAGE}");
-            findings.push(Finding::new(circle[0], message));
+            findings.push(Finding::new(cycle[0], message));
         }
     }
-    let has_path = |circle: &[&str], path: &&str| circle.iter().any(|file| file.starts_with(*path));
+    let has_path = |cycle: &[&str], path: &&str| cycle.iter().any(|file| file.starts_with(*path));
     for row in &rows {
-        let is_of = |circle: &Vec<&str>| {
-            covers(row, circle) && row.iter().all(|path| has_path(circle, path))
+        let is_of = |cycle: &Vec<&str>| {
+            covers(row, cycle) && row.iter().all(|path| has_path(cycle, path))
         };
-        if !circles.iter().any(is_of) {
+        if !cycles.iter().any(is_of) {
             let message = format!("{} do not import each other any more", row.join(", "));
             findings.push(Finding::new(PAGE, message));
         }
@@ -61,8 +61,8 @@ pub fn check(page: &TextFile, texts: &[TextFile]) -> Vec<Finding> {
 }
 
 /// True if each file of the cycle is in the row, or under a directory in it.
-fn covers(row: &[&str], circle: &[&str]) -> bool {
-    circle.iter().all(|file| row.iter().any(|path| file.starts_with(*path)))
+fn covers(row: &[&str], cycle: &[&str]) -> bool {
+    cycle.iter().all(|file| row.iter().any(|path| file.starts_with(*path)))
 }
 
 /// The files and directories in the first cell of each row of the table.
@@ -152,12 +152,12 @@ fn cycles_of<'a>(modules: &Modules<'a>) -> Vec<Vec<&'a str>> {
     let used: BTreeMap<&'a str, BTreeSet<&'a str>> = used.collect();
     let reached = used.keys().map(|&file| (file, reached_files(&used, file)));
     let reached: BTreeMap<&'a str, BTreeSet<&'a str>> = reached.collect();
-    let mut circles: BTreeSet<Vec<&'a str>> = BTreeSet::new();
+    let mut cycles: BTreeSet<Vec<&'a str>> = BTreeSet::new();
     for (file, others) in &reached {
         let leads_back = |other: &&'a str| reached[*other].contains(*file);
-        circles.insert(others.iter().copied().filter(leads_back).collect());
+        cycles.insert(others.iter().copied().filter(leads_back).collect());
     }
-    circles.into_iter().filter(|circle| circle.len() > 1).collect()
+    cycles.into_iter().filter(|cycle| cycle.len() > 1).collect()
 }
 
 /// The files that a module uses, excluding itself and its submodules.
@@ -235,8 +235,8 @@ mod tests {
             ("two.rs", "pub struct Two;\nfn f() { super::three::f() }"),
             ("three/mod.rs", "use std::fmt;\nuse crate::{\n    one::{self, One},\n    x,\n};"),
         ];
-        let circle = "a/src/one.rs: import cycle with a/src/three/mod.rs, a/src/two.rs; break it, or add it to DESIGN.md";
-        assert_eq!(found("", &files), [circle]);
+        let cycle = "a/src/one.rs: import cycle with a/src/three/mod.rs, a/src/two.rs; break it, or add it to DESIGN.md";
+        assert_eq!(found("", &files), [cycle]);
         assert_eq!(found("| `a/src/one.rs`, `a/src/t` | a reason |", &files), [""; 0]);
         assert_eq!(found("| `a/src/one.rs`, `a/src/two.rs` | a reason |", &files).len(), 2);
         assert_eq!(
