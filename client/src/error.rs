@@ -160,6 +160,9 @@ pub enum ClientError {
         /// The call is a write and may have taken effect.
         outcome_unknown: bool,
     },
+    /// The Tokio runtime that executed a pipelined write dropped it.
+    #[error("the async runtime shut down before the write completed")]
+    RuntimeStopped,
     #[error("response field {0} is missing or malformed")]
     Malformed(&'static str),
     /// A watch repeatedly received blocks out of order.

@@ -187,11 +187,7 @@ impl Future for PendingWrite {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.answer).poll(context).map(|answer| match answer {
             Ok(answer) => answered(answer?, write_ack),
-            // The runtime that executed the write has shut down.
-            Err(_) => {
-                let last = ClientError::Malformed("end: the pipeline was stopped");
-                Err(ClientError::OutcomeUnknown(Box::new(last)))
-            }
+            Err(_) => Err(ClientError::OutcomeUnknown(Box::new(ClientError::RuntimeStopped))),
         })
     }
 }
@@ -301,5 +297,20 @@ impl PipelineState {
         }
         failures.insert(vault, now);
         Charge::Full
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn pending_write_reports_stopped_runtime() {
+        let (reply, answer) = oneshot::channel();
+        drop(reply);
+        let error = PendingWrite { answer }.await.unwrap_err();
+        assert!(error.outcome_unknown());
+        let text = "the outcome is unknown: the async runtime shut down before the write completed";
+        assert_eq!(error.to_string(), text);
     }
 }
