@@ -18,7 +18,7 @@ use ledger_types::{Digest, StateKey, VaultRef};
 use crate::client::Client;
 use crate::client::watch::BlockNotice;
 use crate::error::ClientError;
-use crate::verifier::question::VerifiedOptions;
+use crate::verifier::proof_request::VerifiedOptions;
 use chain::{Attempt, ReplicaReader};
 use finding::{Meaning, meaning};
 use replicas::{ReferenceState, bad_signers};

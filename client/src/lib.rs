@@ -82,5 +82,5 @@ pub use transport::connector::crypto_provider;
 pub use transport::leaders::Route;
 pub use transport::progress::CallKind;
 pub use transport::retry::RetryPolicy;
-pub use verifier::question::VerifiedOptions;
+pub use verifier::proof_request::VerifiedOptions;
 pub use verifier::trust::{BUNDLE_BYTES_MAX, PINNED_BUNDLE_FILE, read_bundle, write_bundle};

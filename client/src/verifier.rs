@@ -5,7 +5,7 @@
 //! returned.
 
 mod checkpoint_store;
-pub(crate) mod question;
+pub(crate) mod proof_request;
 pub(crate) mod trust;
 
 use std::collections::HashMap;
@@ -26,7 +26,7 @@ use crate::error::{ClientError, VerificationError};
 use crate::reason::Reason;
 use crate::transport::Transport;
 use checkpoint_store::{CheckpointStore, LogMemory, StoreOutcome};
-use question::{KeyReadRequest, ProofRequest, ProvedResponse};
+use proof_request::{KeyReadRequest, ProofRequest, ProvedResponse};
 use trust::TrustStore;
 
 /// Maximum attempts when other readers of the same log keep storing a checkpoint first.
@@ -97,14 +97,14 @@ impl Verifier {
         &self,
         transport: &Transport,
         vault: VaultRef,
-        question: &Q,
+        request: &Q,
     ) -> Result<(CheckedResponse<Q>, Arc<VaultTrust>), ClientError> {
         let bundle = self.bundle(transport).await?;
-        match self.prove_under(transport, &bundle, vault, question).await {
+        match self.prove_under(transport, &bundle, vault, request).await {
             // The voters of `_system` may have changed since the bundle was created.
             Err(error) if may_be_stale_voters(&error) => {
                 match self.trust.follow(transport, &bundle).await? {
-                    Some(newer) => self.prove_under(transport, &newer, vault, question).await,
+                    Some(newer) => self.prove_under(transport, &newer, vault, request).await,
                     None => Err(error),
                 }
             }
@@ -118,17 +118,17 @@ impl Verifier {
         transport: &Transport,
         bundle: &TrustBundle,
         vault: VaultRef,
-        question: &Q,
+        request: &Q,
     ) -> Result<(CheckedResponse<Q>, Arc<VaultTrust>), ClientError> {
         if let Some(voters) = self.cached_trust(vault)? {
-            match self.checked(transport, bundle, &voters, question).await {
+            match self.checked(transport, bundle, &voters, request).await {
                 // Voters may have changed since they were learned; they are fetched once more.
                 Err(error) if may_be_stale_voters(&error) => {}
                 answered => return Ok((answered?, voters)),
             }
         }
         let voters = self.learn_trust(transport, vault, bundle).await?;
-        Ok((self.checked(transport, bundle, &voters, question).await?, voters))
+        Ok((self.checked(transport, bundle, &voters, request).await?, voters))
     }
 
     fn cached_trust(&self, vault: VaultRef) -> Result<Option<Arc<VaultTrust>>, ClientError> {
@@ -180,8 +180,8 @@ impl Verifier {
                 }
                 ref unfinished => unfinished.keys(),
             };
-            let question = KeyReadRequest::latest(&keys);
-            let (read, proved) = self.checked(transport, bundle, system, &question).await?.answer;
+            let request = KeyReadRequest::latest(&keys);
+            let (read, proved) = self.checked(transport, bundle, system, &request).await?.answer;
             search = search.accept(&proved.values)?.ok_or(ClientError::VaultAbsent(vault))?;
             oldest_time = oldest_time.min(proved.block.counted.oldest_time);
             steps.push(Step { vault: VaultRef::SYSTEM, keys, read });
@@ -194,7 +194,7 @@ impl Verifier {
         transport: &Transport,
         bundle: &TrustBundle,
         trust: &VaultTrust,
-        question: &Q,
+        request: &Q,
     ) -> Result<CheckedResponse<Q>, ClientError> {
         let vault = trust.origin.vault;
         let log = self.checkpoints.log(&bundle.domain, vault);
@@ -213,7 +213,7 @@ impl Verifier {
             // client has seen.
             let origin = || trust.origin.clone();
             let seen = known.clone().map(|known| VerifiedCheckpoint { origin: origin(), ..known });
-            let fetched = question.fetch(transport, vault, seen.as_ref()).await;
+            let fetched = request.fetch(transport, vault, seen.as_ref()).await;
             let proof = fetched.map_err(|error| {
                 let is_gone = error.reason() == Some(&Reason::HeightUnavailable);
                 let lost = if is_gone { lost() } else { None };
@@ -222,7 +222,7 @@ impl Verifier {
             let began = Instant::now();
             let times = TimeRule::Now(unix_seconds()?);
             let trusted = Trust { bundle, voters: &trust.voters, times, memory: Some(&log.notes) };
-            let held = question.check(&proof, &trust.origin, &trusted, seen.as_ref());
+            let held = request.check(&proof, &trust.origin, &trusted, seen.as_ref());
             let held = held.map_err(|error| match error {
                 VerifyError::Fork(_) | VerifyError::Behind { .. } => lost().unwrap_or(error),
                 other => other,

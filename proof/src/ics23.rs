@@ -6,7 +6,7 @@
 
 use ledger_types::Digest;
 
-use crate::transaction::RECORD_LEN;
+use crate::record::RECORD_LEN;
 use crate::tree::{KeyProof, bits};
 
 /// `HashOp.SHA256` and `LengthOp.VAR_PROTO`, which are both 1.

@@ -12,12 +12,14 @@ pub mod checkpoint;
 pub mod display;
 pub mod encoding;
 pub mod genesis;
+pub mod hash;
 pub mod ics23;
 pub mod no_rollback;
 pub mod note;
 mod query;
 mod read_fault;
 pub mod receipt;
+pub mod record;
 pub mod replay;
 pub mod rfc9162;
 pub mod saved_block;
@@ -38,7 +40,7 @@ pub use block_proof::{
     VerifiedBlock, VerifiedCheckpoint, VerifyError,
 };
 pub use checkpoint::{Checkpoint, Origin};
-pub use encoding::{DecodeError, Reader, Writer, hash};
+pub use encoding::{DecodeError, Reader, Writer};
 pub use no_rollback::{Decision, LastSignState, may_sign};
 pub use note::{
     Cosignature, CosignatureCache, KnownSigner, NodeKey, NoteError, NoteSignature, SignedNote,
@@ -47,13 +49,14 @@ pub use note::{
 pub use query::Query;
 pub use read_fault::ReadFault;
 pub use receipt::{Receipt, ReceiptRequest, TransactionChoice, VerifiedReceipt};
+pub use record::{Descriptor, Record};
 pub use replay::{Finding, FindingKind, Replay};
 pub use saved_block::{SavedBlock, write_saved_block};
 pub use saved_proof::{
     SavedProof, SavedProofError, VerifiedItems, VerifiedProof, VerifiedTransaction, VerifiedValues,
 };
 pub use tiles::{LogPath, LogPathError, LogResource, Tile, TileError};
-pub use transaction::{AppliedOperation, Descriptor, Record, Recovery, Transaction};
+pub use transaction::{AppliedOperation, Recovery, Transaction};
 pub use tree::{
     KeyProof, ListCheck, ListError, ListItem, ListLeaf, ListLimits, ListProof, PageProof,
     PageReference, PageSummary, PageWrite, PrefixProof, Presence, ProofError, ProvedPage,

@@ -17,7 +17,8 @@ use ledger_types::{Digest, Operation, Outcome, VaultRef};
 use crate::block_log::{BlockHeader, Frontier};
 use crate::checkpoint::Checkpoint;
 use crate::hash;
-use crate::transaction::{AppliedOperation, Descriptor, Record, Recovery, Transaction};
+use crate::record::{Descriptor, Record};
+use crate::transaction::{AppliedOperation, Recovery, Transaction};
 use clients::Clients;
 use state::{Moment, State};
 

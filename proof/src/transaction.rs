@@ -1,36 +1,28 @@
-//! Canonical encodings of transactions, state records and the vault descriptor, and the Merkle tree over a block's
-//! transactions.
-//!
-//! A library builds the tree, but its verifier is never called, because it accepts proofs with duplicate indexes or
-//! superfluous hashes. Proofs are verified by `rfc9162`.
+//! Transactions and the canonical encoding of their operations, conditions and outcomes.
+
+mod merkle;
 
 use ledger_types::limits::{CLIENT_ID_BYTES_MAX, KEY_BYTES_MAX, OPERATIONS_MAX, VALUE_BYTES_MAX};
-use ledger_types::{Condition, Dedup, Digest, Operation, Outcome, TxId, VaultRef};
-use rs_merkle::{Hasher, MerkleTree};
+use ledger_types::{Condition, Dedup, Digest, Operation, Outcome, TxId};
 
 use crate::encoding::{DecodeError, Reader, Writer};
-use crate::hash;
+pub use merkle::{inclusion_path, tx_leaf, tx_root};
 
-/// First byte of a transaction, of a record and of a descriptor.
+/// First byte of an encoded transaction.
 const VERSION: u8 = 1;
-/// Length of an encoded record in bytes.
-pub const RECORD_LEN: usize = 93;
 /// Longest `who` and `why` of a recovery, in bytes.
 pub const RECOVERY_TEXT_BYTES_MAX: usize = 4096;
 /// Smallest size of an operation in bytes: type, an empty key's length, outcome.
 const OPERATION_BYTES_MIN: usize = 6;
-
 const DEDUP_NONE: u8 = 0;
 const DEDUP_SEQUENCE: u8 = 1;
 const DEDUP_IDEMPOTENCY_KEY: u8 = 2;
-
 const SET_ENTITY: u8 = 1;
 const DELETE_ENTITY: u8 = 2;
 const EXPIRE_ENTITY: u8 = 3;
 const CREATE_RELATIONSHIP: u8 = 4;
 const DELETE_RELATIONSHIP: u8 = 5;
 const RECOVERY: u8 = 6;
-
 const CONDITION_NOT_EXISTS: u8 = 1;
 const CONDITION_MUST_EXIST: u8 = 2;
 const CONDITION_VERSION: u8 = 3;
@@ -312,144 +304,6 @@ fn decode_outcome(reader: &mut Reader<'_>) -> Result<Outcome, DecodeError> {
     Outcome::from_code(code).ok_or_else(|| DecodeError::unknown("outcome", code))
 }
 
-/// Hashes as RFC 6962 does: a lone right child moves up unchanged.
-#[derive(Clone)]
-struct TransactionHasher;
-
-impl Hasher for TransactionHasher {
-    type Hash = [u8; 32];
-
-    fn hash(data: &[u8]) -> [u8; 32] {
-        hash::leaf(data).0
-    }
-
-    fn concat_and_hash(left: &[u8; 32], right: Option<&[u8; 32]>) -> [u8; 32] {
-        match right {
-            Some(right) => hash::node(&Digest(*left), &Digest(*right)).0,
-            None => *left,
-        }
-    }
-}
-
-/// The leaf of a transaction's canonical bytes.
-pub fn tx_leaf(bytes: &[u8]) -> Digest {
-    Digest(TransactionHasher::hash(bytes))
-}
-
-/// The root over leaves made by [`tx_leaf`], in order.
-pub fn tx_root(leaves: &[Digest]) -> Digest {
-    build(leaves).root().map_or_else(hash::empty_root, Digest)
-}
-
-/// The hashes that lead from leaf `index` to the root, lowest first. `index` must be below the
-/// count.
-pub fn inclusion_path(leaves: &[Digest], index: usize) -> Vec<Digest> {
-    assert!(index < leaves.len(), "only a leaf of the block has a path");
-    build(leaves).proof(&[index]).proof_hashes().iter().copied().map(Digest).collect()
-}
-
-fn build(leaves: &[Digest]) -> MerkleTree<TransactionHasher> {
-    let hashes: Vec<[u8; 32]> = leaves.iter().map(|leaf| leaf.0).collect();
-    MerkleTree::from_leaves(&hashes)
-}
-
-/// The committed data of one key. Contains only the hash of the value, which is stored separately.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Record {
-    /// The block that created the key, after its last deletion if there was one.
-    pub created_height: u64,
-    /// The block that last changed the key; an entity's version.
-    pub modified_height: u64,
-    /// Index, in that block, of the last transaction that changed the key.
-    pub modified_tx: u32,
-    /// Unix seconds after which the entity counts as absent; 0 = never.
-    pub expires_at: u64,
-    /// Hash of the key's record under the previous block's state root; zero if the key was absent there.
-    pub previous_record_hash: Digest,
-    /// SHA-256 of the value.
-    pub value_hash: Digest,
-}
-
-impl Record {
-    /// The canonical bytes.
-    pub fn encode(&self) -> [u8; RECORD_LEN] {
-        let mut bytes = [0; RECORD_LEN];
-        bytes[0] = VERSION;
-        bytes[1..9].copy_from_slice(&self.created_height.to_be_bytes());
-        bytes[9..17].copy_from_slice(&self.modified_height.to_be_bytes());
-        bytes[17..21].copy_from_slice(&self.modified_tx.to_be_bytes());
-        bytes[21..29].copy_from_slice(&self.expires_at.to_be_bytes());
-        bytes[29..61].copy_from_slice(&self.previous_record_hash.0);
-        bytes[61..].copy_from_slice(&self.value_hash.0);
-        bytes
-    }
-
-    /// Reads exactly [`RECORD_LEN`] bytes.
-    pub fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
-        let mut reader = Reader::versioned(bytes, VERSION, "record version")?;
-        let record = Record {
-            created_height: reader.u64("created_height")?,
-            modified_height: reader.u64("modified_height")?,
-            modified_tx: reader.u32("modified_tx")?,
-            expires_at: reader.u64("expires_at")?,
-            previous_record_hash: reader.digest("previous_record_hash")?,
-            value_hash: reader.digest("value_hash")?,
-        };
-        reader.finish()?;
-        Ok(record)
-    }
-
-    /// SHA-256 of the canonical bytes: the state leaf and the next record commit to it.
-    pub fn hash(&self) -> Digest {
-        hash::plain(&self.encode())
-    }
-
-    /// True if the entity counts as absent at `now` (Unix seconds).
-    pub fn is_expired(&self, now: u64) -> bool {
-        self.expires_at != 0 && self.expires_at <= now
-    }
-}
-
-/// The value of a vault's descriptor, which binds a state root to its vault and log epoch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Descriptor {
-    /// The vault.
-    pub vault: VaultRef,
-    /// The epoch in the origin of the vault's current log.
-    pub log_epoch: u64,
-    /// Height of the last recovery block, 0 if there was none.
-    pub last_recovery_height: u64,
-    /// Hash of the last known checkpoint of the log before that recovery, or zero.
-    pub old_note: Digest,
-}
-
-impl Descriptor {
-    /// The canonical bytes.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(65);
-        let mut writer = Writer::new(&mut bytes);
-        writer.u8(VERSION);
-        writer.raw(&self.vault.to_bytes());
-        writer.u64(self.log_epoch);
-        writer.u64(self.last_recovery_height);
-        writer.digest(&self.old_note);
-        bytes
-    }
-
-    /// Reads what [`Descriptor::encode`] writes.
-    pub fn decode(bytes: &[u8]) -> Result<Descriptor, DecodeError> {
-        let mut reader = Reader::versioned(bytes, VERSION, "descriptor version")?;
-        let descriptor = Descriptor {
-            vault: VaultRef::new(reader.u64("namespace")?, reader.u64("vault")?),
-            log_epoch: reader.u64("log_epoch")?,
-            last_recovery_height: reader.u64("last_recovery_height")?,
-            old_note: reader.digest("old_note")?,
-        };
-        reader.finish()?;
-        Ok(descriptor)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -576,42 +430,5 @@ mod tests {
         bytes[count_at..].copy_from_slice(&u32::MAX.to_be_bytes());
         let error = Transaction::decode(&bytes).unwrap_err();
         assert!(matches!(error, DecodeError::TooLong { max: OPERATIONS_MAX, .. }), "{error}");
-    }
-
-    /// The definition of RFC 6962, section 2.1.
-    fn naive_root(leaves: &[Digest]) -> Digest {
-        match leaves {
-            [] => hash::empty_root(),
-            [leaf] => *leaf,
-            _ => {
-                let split = leaves.len().next_power_of_two() / 2;
-                hash::node(&naive_root(&leaves[..split]), &naive_root(&leaves[split..]))
-            }
-        }
-    }
-
-    fn leaves(count: usize) -> Vec<Digest> {
-        (0..count).map(|number| tx_leaf(&number.to_be_bytes())).collect()
-    }
-
-    #[test]
-    fn transaction_tree_matches_rfc6962_reference() {
-        for count in 0..=130 {
-            let leaves = leaves(count);
-            let root = naive_root(&leaves);
-            assert_eq!(tx_root(&leaves), root, "{count} leaves");
-            for index in 0..count {
-                let path = inclusion_path(&leaves, index);
-                let (index, size) = (index as u64, count as u64);
-                let checked = crate::rfc9162::verify_inclusion(
-                    &leaves[index as usize],
-                    index,
-                    size,
-                    &path,
-                    &root,
-                );
-                assert_eq!(checked, Ok(()), "leaf {index} of {size}");
-            }
-        }
     }
 }

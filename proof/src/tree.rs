@@ -16,6 +16,7 @@
 //! replica and appear in no hash.
 
 mod assembly;
+pub mod bits;
 mod evict;
 mod flush;
 mod key_proof;
@@ -44,7 +45,6 @@ pub use list_proof::{
 };
 pub use list_prove::ListLimits;
 pub use load::TreeStore;
-pub use nodes::bits;
 pub use page::{PageReference, PageSummary, PageWrite};
 
 /// Maximum leaves of a subtree that is not stored in pages.

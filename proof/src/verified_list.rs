@@ -11,7 +11,7 @@ use crate::block_proof::{
 use crate::checkpoint::Origin;
 use crate::encoding::{DecodeError, Reader, Writer};
 use crate::hash;
-use crate::transaction::Record;
+use crate::record::Record;
 use crate::tree::{ListCheck, ListProof};
 use crate::verified_read::expiry_time;
 

@@ -10,7 +10,7 @@ use crate::block_proof::{
 use crate::checkpoint::Origin;
 use crate::encoding::{DecodeError, Reader, Writer};
 use crate::hash;
-use crate::transaction::Record;
+use crate::record::Record;
 use crate::tree::{KeyProof, Presence};
 use crate::trust::TimeRule;
 

@@ -1,4 +1,4 @@
-//! Generates the shapes of all request and response messages, for `src/method.rs`, and the limits of the API.
+//! Generates the shapes of all request and response messages, for `src/method/elements.rs`, and the limits of the API.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,7 +13,7 @@ pub(crate) fn generate(pool: &DescriptorPool) -> String {
     let (mut shapes, mut bounds) = (BTreeMap::new(), BTreeMap::new());
     for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
         let bounds_of =
-            [(method.output(), "ANSWER_ELEMENTS_MAX"), (method.input(), "REQUEST_ELEMENTS_MAX")];
+            [(method.output(), "RESPONSE_ELEMENTS_MAX"), (method.input(), "REQUEST_ELEMENTS_MAX")];
         for (message, bound) in bounds_of {
             bounds.insert(message.full_name().to_owned(), bound);
             add(&message, &mut shapes);

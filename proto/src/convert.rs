@@ -6,6 +6,7 @@
 pub mod block;
 pub mod changes;
 pub mod cosigning;
+mod error;
 pub mod ids;
 pub mod imports;
 pub mod limits;
@@ -17,5 +18,5 @@ pub mod snapshots;
 pub mod times;
 pub mod writes;
 
-pub use ids::ConvertError;
+pub use error::ConvertError;
 pub use reads::Consistency;

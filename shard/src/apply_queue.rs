@@ -16,8 +16,8 @@ use ledger_shard_core::effects::{CommittedEntries, MembershipUpdate};
 use ledger_shard_core::entry::LogEntry;
 use ledger_types::ShardId;
 
+use crate::apply_stage::{CommittedBatch, WaitingCommand, entry_bytes};
 use crate::ingress::ExclusiveJob;
-use crate::stages::{CommittedBatch, WaitingCommand, entry_bytes};
 
 /// Longest time for which an entry is deferred.
 const DEFERRAL_MAX: Duration = Duration::from_millis(50);

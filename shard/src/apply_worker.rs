@@ -10,10 +10,10 @@ use ledger_types::ShardId;
 use parking_lot::{Condvar, Mutex};
 
 use crate::apply_queue::{ApplyQueue, ApplyWork, Urgency};
+use crate::apply_stage::{ApplyStage, CommittedBatch};
 use crate::callbacks::BlockListener;
 use crate::ingress::{Event, ExclusiveJob};
 use crate::snapshots::ExclusiveQueue;
-use crate::stages::{ApplyStage, CommittedBatch};
 
 struct Shared {
     state: Mutex<State>,

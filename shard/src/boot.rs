@@ -22,13 +22,13 @@ use parking_lot::Mutex;
 use thiserror::Error;
 use tracing::{error, warn};
 
-use crate::damage::is_transient_error;
+use crate::corruption::is_transient_error;
 use crate::destruction;
+use crate::log_sink::{replace_log_prefix, stored_promise};
 use crate::reads::{StoreView, last_key};
 use crate::snapshots::SnapshotError;
 use crate::snapshots::install::finish_marked;
 use crate::snapshots::owned_vaults::{StoredShards, shards_with_log, shards_with_state};
-use crate::stages::{replace_log_prefix, stored_promise};
 use crate::store::{Store, StoreError};
 
 /// Maximum number of trailing log entries searched for the last command. Leaders append a few entries without commands.

@@ -17,11 +17,11 @@ use ledger_types::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tracing::info;
 
+use crate::apply_stage::with_applier_locked;
 use crate::boot::BootError;
 use crate::fail_point;
 use crate::reads::StoreView;
 use crate::snapshots::{install_marker_key, remove_received};
-use crate::stages::with_applier_locked;
 use crate::store::{Store, StoreError};
 
 /// The deletion of one replica, which is neither running nor queued in any stage.

@@ -1,50 +1,43 @@
 //! The node's interface to its shards: submits requests, and exposes completions and per-shard status.
 //!
-//! Holds the status table, which only the driver writes, and a sample of the most written vaults. Handle methods never
-//! wait for the driver or do its work, and readers hold the table's lock only long enough to copy.
+//! Handle methods never wait for the driver or do its work.
 
+mod busy_vaults;
 mod changes;
 mod leases;
+mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam::channel::Sender;
-use ledger_shard_core::boot::unreadable_status;
 use ledger_shard_core::command::{CommandKind, check_command};
 use ledger_shard_core::destruction::ReleasedVault;
 use ledger_shard_core::disks::DiskRoom;
 use ledger_shard_core::effects::{
-    CommittedEntries, Input, MemberChange, Now, RaftMessage, Refusal, Replica, ReplicaBoot,
-    ReplicaStatus, Role, SnapshotPhase, StoppedReplica,
+    Input, MemberChange, Now, RaftMessage, Refusal, Replica, ReplicaBoot, ReplicaStatus, Role,
+    SnapshotPhase, StoppedReplica,
 };
 use ledger_shard_core::entry::Command;
-use ledger_shard_core::lease::PublishedLease;
-use ledger_shard_core::quorum_contact::{ContactLimits, QuorumContact};
+use ledger_shard_core::quorum_contact::ContactLimits;
 use ledger_shard_core::quorum_recovery::QuorumRecovery;
 use ledger_shard_core::snapshot::SnapshotId;
 use ledger_shard_core::view::{Family, RowWrite};
 use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
-use parking_lot::{Mutex, RwLock};
 
 use crate::callbacks::{ProposeCompletion, ReadCompletion, RowsCompletion};
 use crate::clock::Clock;
-use crate::damage::CorruptReplicas;
+use crate::corruption::CorruptReplicas;
+use crate::disk_space_tracker::DiskSpaceTracker;
 use crate::fair_queue::Claim;
-use crate::ingress::{
-    DiskSpaceTracker, Event, Gauge, OVERHEAD_BYTES, Proposal, ReadWaiter, Waiter,
-};
+use crate::ingress::{Event, Gauge, OVERHEAD_BYTES, Proposal, ReadWaiter, Waiter};
 use crate::metrics::{Metrics, MetricsReading};
 use crate::snapshots::SnapshotStore;
 pub(crate) use changes::StatusChanges;
-
-/// One in this many writes is sampled.
-const WRITE_SAMPLE_RATE: u64 = 8;
-/// Number of vaults tracked at a time. A vault with more than 1/32 of the sampled writes is always among them.
-const BUSY_VAULTS_MAX: usize = 32;
+pub(crate) use status::StatusWriter;
+use status::{StatusEntry, StatusTable};
 
 pub(crate) struct HandleState {
     pub(crate) sender: Sender<Event>,
@@ -55,7 +48,7 @@ pub(crate) struct HandleState {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) damages: Arc<CorruptReplicas>,
     pub(crate) snapshots: Arc<SnapshotStore>,
-    pub(crate) rooms: Arc<DiskSpaceTracker>,
+    pub(crate) disk_space: Arc<DiskSpaceTracker>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) contact_limits: ContactLimits,
     pub(crate) closed: AtomicBool,
@@ -109,7 +102,7 @@ impl ShardHandle {
         let Ok(checked) = decoded.and_then(|command| check_command(&command)) else {
             return completion(Err(Refusal::Malformed));
         };
-        if !self.shared.rooms.is_ample() && self.lacks_room(shard, checked.adds_data) {
+        if !self.shared.disk_space.is_ample() && self.lacks_room(shard, checked.adds_data) {
             return completion(Err(Refusal::DiskFull));
         }
         let Some(permit) = self.shared.requests.take(command.len() + OVERHEAD_BYTES) else {
@@ -134,7 +127,7 @@ impl ShardHandle {
     /// True if this node leads the shard and its voters lack the disk space for a command.
     fn lacks_room(&self, shard: ShardId, adds_data: bool) -> bool {
         let led = self.status(shard).filter(|status| status.role == Role::Leader);
-        led.is_some_and(|status| self.shared.rooms.refuses(&status, adds_data))
+        led.is_some_and(|status| self.shared.disk_space.refuses(&status, adds_data))
     }
 
     /// Reports when a read that starts now may be served from the local state of the shard. Always takes a ReadIndex
@@ -185,7 +178,7 @@ impl ShardHandle {
 
     /// Accepts messages from another node. Over the limit they are dropped, which Raft tolerates.
     pub fn message(&self, from: NodeId, mut messages: Vec<RaftMessage>) {
-        self.shared.rooms.admit(&mut messages);
+        self.shared.disk_space.admit(&mut messages);
         let count = messages.len() as u64;
         let payloads: usize = messages.iter().map(|one| one.payload.len()).sum();
         let bytes = payloads + OVERHEAD_BYTES * messages.len();
@@ -236,7 +229,7 @@ impl ShardHandle {
 
     /// Sets the free space state of the local disk, and the nodes (including this one) that lack space for new data.
     pub fn set_disk_room(&self, here: DiskRoom, short: BTreeSet<NodeId>) {
-        self.shared.rooms.set(here, short);
+        self.shared.disk_space.set(here, short);
     }
 
     /// Sets the nodes that accept no log entries because their disks are full.
@@ -412,208 +405,5 @@ impl ShardHandle {
     /// A stopped driver drops the event, which rejects the waiting request.
     fn send(&self, event: Event) {
         let _ = self.shared.sender.send(event);
-    }
-}
-
-/// Indexes that change with every entry; kept outside the table's lock.
-#[derive(Debug, Default)]
-struct Gauges {
-    commit: AtomicU64,
-    applied: AtomicU64,
-    /// Writes proposed on this node since startup.
-    writes: AtomicU64,
-    /// Reads served by this node since startup.
-    reads: AtomicU64,
-    vaults: BusyVaults,
-    contact: Mutex<QuorumContact>,
-    lease: Mutex<PublishedLease>,
-}
-
-#[derive(Debug)]
-pub(crate) struct StatusEntry {
-    status: Arc<ReplicaStatus>,
-    gauges: Arc<Gauges>,
-}
-
-impl StatusEntry {
-    /// The current status. Makes a copy only if the indexes have advanced.
-    fn current(&self) -> Arc<ReplicaStatus> {
-        let commit = self.status.commit.max(self.gauges.commit.load(Ordering::Relaxed));
-        let applied = self.status.applied.max(self.gauges.applied.load(Ordering::Relaxed));
-        let last_index = self.status.last_index.max(commit);
-        let mut status = self.status.clone();
-        if (status.commit, status.applied, status.last_index) != (commit, applied, last_index) {
-            let copy = Arc::make_mut(&mut status);
-            (copy.commit, copy.applied, copy.last_index) = (commit, applied, last_index);
-        }
-        status
-    }
-}
-
-/// The status of every local replica.
-pub(crate) type StatusTable = RwLock<BTreeMap<ShardId, StatusEntry>>;
-
-/// The driver's side of the table.
-#[derive(Debug)]
-pub(crate) struct StatusWriter {
-    table: Arc<StatusTable>,
-    changes: Arc<StatusChanges>,
-    gauges: BTreeMap<ShardId, Arc<Gauges>>,
-}
-
-impl StatusWriter {
-    pub(crate) fn new(shared: &HandleState) -> StatusWriter {
-        let (table, changes) = (shared.statuses.clone(), shared.status_changes.clone());
-        StatusWriter { table, changes, gauges: BTreeMap::new() }
-    }
-
-    /// Adds a starting replica before any event for it. Ignored if it is already running.
-    pub(crate) fn started(&mut self, boot: &ReplicaBoot) {
-        if !self.gauges.contains_key(&boot.shard) {
-            self.opened(boot);
-        }
-    }
-
-    /// Records that a hibernated replica was started.
-    pub(crate) fn opened(&mut self, boot: &ReplicaBoot) {
-        self.changed(&[ReplicaStatus {
-            replica_id: boot.replica_id,
-            term: boot.hard_state.term,
-            commit: boot.hard_state.commit,
-            applied: boot.applied,
-            last_index: boot.last_index,
-            replicas: boot.replicas.clone(),
-            voters: boot.conf_state.voters.clone(),
-            needs_snapshot: boot.applied == 0,
-            conf_state: boot.conf_state.clone(),
-            first_index: boot.truncated.0 + 1,
-            log_bytes: boot.log_bytes,
-            is_hibernated: false,
-            is_damaged: false,
-            ..unreadable_status(boot.shard)
-        }]);
-    }
-
-    /// Records that a replica cannot be started from its rows.
-    pub(crate) fn unreadable(&mut self, shard: ShardId) {
-        self.changed(&[unreadable_status(shard)]);
-    }
-
-    /// Records that a shard no longer has a local replica.
-    pub(crate) fn removed(&mut self, shard: ShardId) {
-        self.gauges.remove(&shard);
-        let removed = self.table.write().remove(&shard);
-        self.changes.record(removed.as_ref().map(|line| &*line.status), None);
-    }
-
-    /// Replaces the status of these shards.
-    pub(crate) fn changed(&mut self, statuses: &[ReplicaStatus]) {
-        if statuses.is_empty() {
-            return;
-        }
-        let mut lines = self.table.write();
-        for status in statuses {
-            let gauges = self.gauges.entry(status.shard).or_default().clone();
-            let line = StatusEntry { status: Arc::new(status.clone()), gauges };
-            let before = lines.insert(status.shard, line);
-            self.changes.record(before.as_ref().map(|line| &*line.status), Some(status));
-        }
-    }
-
-    pub(crate) fn committed(&self, committed: &[CommittedEntries]) {
-        for one in committed {
-            let Some(last) = one.entries.last() else { continue };
-            if let Some(gauges) = self.gauges.get(&one.shard) {
-                gauges.commit.fetch_max(last.index, Ordering::Relaxed);
-            }
-        }
-    }
-
-    pub(crate) fn applied(&self, shard: ShardId, index: u64) {
-        if let Some(gauges) = self.gauges.get(&shard) {
-            gauges.applied.fetch_max(index, Ordering::Relaxed);
-        }
-    }
-}
-
-/// The sampled write count of a vault.
-#[derive(Clone, Copy, Debug)]
-struct BusyVault {
-    vault: VaultRef,
-    count: u64,
-    /// Maximum overestimate of `count`, inherited from the evicted vault.
-    uncertain: u64,
-}
-
-/// Tracks the most written vaults with the Space-Saving algorithm (Metwally et al., 2005). Only one write in eight is
-/// sampled and briefly takes the lock.
-#[derive(Debug, Default)]
-struct BusyVaults(Mutex<Vec<BusyVault>>);
-
-impl BusyVaults {
-    /// Records a write. `number` is the shard's write counter.
-    fn note(&self, number: u64, vault: VaultRef) {
-        if !is_sampled(number) {
-            return;
-        }
-        let mut lines = self.0.lock();
-        if let Some(line) = lines.iter_mut().find(|line| line.vault == vault) {
-            line.count += 1;
-        } else if lines.len() < BUSY_VAULTS_MAX {
-            lines.push(BusyVault { vault, count: 1, uncertain: 0 });
-        } else if let Some(least) = lines.iter_mut().min_by_key(|line| line.count) {
-            // The vault may have been counted and evicted before, but at most as often as the current minimum.
-            *least = BusyVault { vault, count: least.count + 1, uncertain: least.count };
-        }
-    }
-
-    /// Returns an approximate lower bound on the writes of each tracked vault, and resets the counts.
-    fn take(&self) -> Vec<(VaultRef, u64)> {
-        let lines = mem::take(&mut *self.0.lock());
-        let writes =
-            |line: &BusyVault| (line.vault, (line.count - line.uncertain) * WRITE_SAMPLE_RATE);
-        lines.iter().map(writes).collect()
-    }
-}
-
-/// Selects one number in eight pseudo-randomly, because clients may write to their vaults round-robin.
-fn is_sampled(number: u64) -> bool {
-    let mut mixed = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    mixed = (mixed ^ (mixed >> 32)).wrapping_mul(0xD6E8_FEB8_6659_FD93);
-    (mixed >> 32).is_multiple_of(WRITE_SAMPLE_RATE)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn counted(writes: u64, vault_of: impl Fn(u64) -> u64) -> BTreeMap<u64, u64> {
-        let vaults = BusyVaults::default();
-        (0..writes).for_each(|number| vaults.note(number, VaultRef::new(1, vault_of(number))));
-        let taken = vaults.take();
-        assert!(taken.len() <= BUSY_VAULTS_MAX);
-        assert!(vaults.take().is_empty(), "`take` resets the counts");
-        taken.into_iter().map(|(vault, writes)| (vault.vault.0, writes)).collect()
-    }
-
-    #[test]
-    fn busy_vaults_counts_round_robin_writes_evenly() {
-        for vaults in [2, 8, 16, 32] {
-            let counted = counted(64_000, |number| number % vaults);
-            assert_eq!(counted.len() as u64, vaults);
-            let expected = 64_000 / vaults;
-            let is_close = |writes: &u64| writes.abs_diff(expected) < expected / 4;
-            assert!(counted.values().all(is_close), "{vaults}: {counted:?}");
-        }
-    }
-
-    #[test]
-    fn busy_vaults_finds_hot_vault_among_thousands() {
-        // Every other write goes to one of 5,000 vaults, round-robin.
-        let counted = counted(100_000, |number| if number % 2 == 0 { 0 } else { number % 10_000 });
-        let busiest = counted[&0];
-        assert!((40_000..60_000).contains(&busiest), "{counted:?}");
-        let others: u64 = counted.values().sum::<u64>() - busiest;
-        assert!(others < 10_000, "counts of cold vaults are overestimated: {counted:?}");
     }
 }

@@ -1,22 +1,15 @@
-//! Admission control for the driver: its event types, byte limits, and disk space checks.
+//! Admission control for the driver: its event types and byte limits.
 //!
 //! Every request is completed exactly once. Callers never block: a request over a limit is rejected immediately.
-//! Commands that add no data, and so may free space, are still admitted when disks run low.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ledger_shard_core::carries_log_data;
 use ledger_shard_core::destruction::ReleasedVault;
-use ledger_shard_core::disks::DiskRoom;
-use ledger_shard_core::effects::{
-    Input, InstallSnapshot, RaftMessage, Refusal, ReplicaStatus, StoppedReplica,
-};
+use ledger_shard_core::effects::{Input, InstallSnapshot, RaftMessage, Refusal, StoppedReplica};
 use ledger_shard_core::quorum_recovery::QuorumRecovery;
 use ledger_shard_core::view::RowWrite;
 use ledger_types::{NodeId, ShardId};
-use parking_lot::RwLock;
 
 use crate::callbacks::{AppliedCommand, RowsCompletion};
 use crate::fair_queue::{Claim, ClaimGuard};
@@ -63,57 +56,6 @@ impl Drop for Permit {
     }
 }
 
-/// The nodes whose disks are low on space.
-#[derive(Debug, Default)]
-pub(crate) struct DiskSpaceTracker {
-    /// Fast path: while this is false, which is nearly always, the other fields are not checked.
-    is_any_short: AtomicBool,
-    is_locally_full: AtomicBool,
-    /// Nodes that lack space for new data, including this one.
-    short: RwLock<BTreeSet<NodeId>>,
-}
-
-impl DiskSpaceTracker {
-    /// Sets the state of the local disk, and the nodes that lack space for new data.
-    pub(crate) fn set(&self, here: DiskRoom, short: BTreeSet<NodeId>) {
-        self.is_locally_full.store(here == DiskRoom::Full, Ordering::Relaxed);
-        self.is_any_short.store(here != DiskRoom::Ample || !short.is_empty(), Ordering::Relaxed);
-        *self.short.write() = short;
-    }
-
-    /// True while the local disk only accepts the writes needed to keep the node running.
-    pub(crate) fn is_locally_full(&self) -> bool {
-        self.is_locally_full.load(Ordering::Relaxed)
-    }
-
-    /// True while every command may be proposed.
-    pub(crate) fn is_ample(&self) -> bool {
-        !self.is_any_short.load(Ordering::Relaxed)
-    }
-
-    /// True if a shard that this node leads must reject a command: it adds data and no quorum has space for it, or the
-    /// local disk is full.
-    pub(crate) fn refuses(&self, shard: &ReplicaStatus, adds_data: bool) -> bool {
-        if self.is_locally_full() {
-            return true;
-        }
-        if !adds_data {
-            return false;
-        }
-        let short = self.short.read();
-        let voters = shard.replicas.iter().filter(|one| shard.voters.contains(&one.replica_id.0));
-        let with_room = voters.filter(|one| !short.contains(&one.node)).count();
-        with_room * 2 <= shard.voters.len()
-    }
-
-    /// Drops the messages that this node cannot store. Raft retransmits them.
-    pub(crate) fn admit(&self, messages: &mut Vec<RaftMessage>) {
-        if self.is_locally_full() {
-            messages.retain(|message| !carries_log_data(&message.payload));
-        }
-    }
-}
-
 /// Called exactly once with the result.
 pub(crate) type Completion<T> = Box<dyn FnOnce(Result<T, Refusal>) + Send>;
 
@@ -155,6 +97,7 @@ impl<T> Drop for Waiter<T> {
 
 /// A proposal's waiting caller.
 pub(crate) type WriteWaiter = Waiter<AppliedCommand>;
+
 /// A linearizable read's waiting caller.
 pub(crate) type ReadWaiter = Waiter<u64>;
 

@@ -5,23 +5,26 @@
 //! order.
 
 mod apply_queue;
+mod apply_stage;
+mod apply_threads;
 mod apply_worker;
 pub mod boot;
 mod callbacks;
 mod clock;
-mod damage;
+mod corruption;
 mod destruction;
+mod disk_space_tracker;
 mod driver;
 mod fair_queue;
 mod handle;
 mod ingress;
+mod log_sink;
 mod metrics;
 mod quorum_recovery;
 mod reads;
 mod refusals;
 mod scrub;
 mod snapshots;
-mod stages;
 mod store;
 mod threads;
 mod vault_blocks;
@@ -56,7 +59,7 @@ pub use callbacks::{
     ReadCompletion, RowsCompletion, SnapshotFetcher,
 };
 pub use clock::{Clock, PeerClocks, SystemClock, wall_clock_ns};
-pub use damage::is_transient_error;
+pub use corruption::is_transient_error;
 pub use driver::{Driver, DriverConfig, DriverError, DriverMode, DriverParts};
 pub use handle::ShardHandle;
 pub use ingress::IN_FLIGHT_BYTES_MAX;

@@ -19,13 +19,14 @@ use parking_lot::Mutex;
 use thiserror::Error;
 use tracing::error;
 
+use crate::apply_stage::apply_or_restart;
 use crate::boot::{BootError, load_shard, read_head};
-use crate::damage::is_transient_error;
+use crate::corruption::is_transient_error;
 use crate::fail_point;
+use crate::log_sink::replace_log_prefix;
 use crate::reads::StoreView;
 use crate::snapshots::owned_vaults::owned_vaults;
 use crate::snapshots::{SnapshotError, install_marker_key};
-use crate::stages::{apply_or_restart, replace_log_prefix};
 use crate::store::{Store, StoreError};
 
 /// Entries that are applied as one batch.

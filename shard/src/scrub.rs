@@ -14,7 +14,7 @@ use ledger_types::ShardId;
 use tracing::{error, warn};
 
 use crate::Fatal;
-use crate::damage::{CorruptReplicas, is_transient_error};
+use crate::corruption::{CorruptReplicas, is_transient_error};
 use crate::metrics::Metrics;
 use crate::reads::read_piece;
 use crate::snapshots::owned_vaults::StoredShards;

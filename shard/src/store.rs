@@ -25,7 +25,7 @@ use ledger_types::{ClusterId, StoreId, VaultRef};
 use parking_lot::Mutex;
 use rocksdb::{CompactOptions, DB, ReadOptions};
 
-use crate::damage::is_transient_error;
+use crate::corruption::is_transient_error;
 
 pub(crate) use bad_block::BadBlock;
 pub use disk_space::{DiskSpace, Reserve};

@@ -65,7 +65,9 @@ fn load_rows(disk: &mut Disk, node: NodeId, shard: ShardId) -> Result<ReplicaBoo
 
 /// Replaces all rows of a log before an entry.
 pub(crate) fn replace_log(
-    disk: &mut Disk, shard: ShardId, first: u64,
+    disk: &mut Disk,
+    shard: ShardId,
+    first: u64,
     hard_state: &HardState,
     local: &LocalState,
 ) {

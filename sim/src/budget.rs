@@ -7,7 +7,7 @@ use ledger_shard_core::view::Family;
 use ledger_types::{NodeId, ReplicaId, ShardId};
 
 use crate::boot;
-use crate::damage::Part;
+use crate::corruption::Part;
 use crate::installation::marked_shards;
 use crate::members::{Change, ShardPlan};
 use crate::world::World;

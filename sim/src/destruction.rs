@@ -45,10 +45,7 @@ pub(crate) struct RemovedReplicas {
 
 impl World {
     /// Records that a replica was removed, and that its node must destroy it.
-    pub(crate) fn write_tombstone(
-        &mut self,
-        shard: ShardId, place: usize, replica_id: ReplicaId,
-    ) {
+    pub(crate) fn write_tombstone(&mut self, shard: ShardId, place: usize, replica_id: ReplicaId) {
         let (node, ended) = (self.nodes[place].id, StoppedReplica { shard, replica_id });
         self.removed.tombstones.push(Tombstone { place, node, ended });
     }

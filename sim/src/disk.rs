@@ -142,7 +142,9 @@ impl Disk {
     /// The last key of a range. Returns an error if its row is corrupt.
     pub(crate) fn last_key(
         &self,
-        family: Family, from: &[u8], to: &[u8],
+        family: Family,
+        from: &[u8],
+        to: &[u8],
     ) -> Result<Option<Vec<u8>>, ReadFault> {
         let Some((key, _)) = self.range(family, from, to).next_back() else { return Ok(None) };
         self.check(family, key)?;

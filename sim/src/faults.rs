@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::actions::FaultAction;
 use crate::boot;
-use crate::damage::SCRUB_US;
+use crate::corruption::SCRUB_US;
 use crate::disk::Disk;
 use crate::node::Node;
 use crate::workload::Waiter;
@@ -106,9 +106,7 @@ impl World {
                 self.later(for_us, Repair::Lossless(share));
                 true
             }
-            Fault::Crash | Fault::Torn => {
-                self.crash_for(place, for_us, pick, fault == Fault::Torn)
-            }
+            Fault::Crash | Fault::Torn => self.crash_for(place, for_us, pick, fault == Fault::Torn),
             Fault::CrashAll => {
                 let places = 0..self.nodes.len();
                 places.filter(|&place| self.crash_for(place, for_us, pick, false)).count() > 0
@@ -261,7 +259,9 @@ impl World {
     /// would not survive. The batch being written may be torn.
     pub(crate) fn crash_for(
         &mut self,
-        place: usize, for_us: u64, pick: u64,
+        place: usize,
+        for_us: u64,
+        pick: u64,
         is_torn: bool,
     ) -> bool {
         if self.nodes[place].process.is_none() {

@@ -188,7 +188,9 @@ impl World {
 
     fn deliver_forged(
         &mut self,
-        place: usize, node: NodeId, from: ReplicaId,
+        place: usize,
+        node: NodeId,
+        from: ReplicaId,
         status: &ReplicaStatus,
         lie: WireMessage,
     ) -> bool {

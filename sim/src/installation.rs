@@ -121,7 +121,9 @@ fn is_kept(stored: &VaultRow, row: &VaultRow, kind: Kind) -> bool {
 
 /// The other local shard that has owned a vault since an epoch later than `epoch`, if the vault's own row is corrupt.
 fn later_owner_of_corrupt(
-    disk: &Disk, shard: ShardId, vault: VaultRef,
+    disk: &Disk,
+    shard: ShardId,
+    vault: VaultRef,
     epoch: OwnerEpoch,
 ) -> Option<ShardId> {
     disk.get(Family::Vaults, &vault_row_key(vault)).err()?;

@@ -12,7 +12,7 @@ mod budget;
 mod chance;
 mod clock;
 mod clock_guard;
-mod damage;
+mod corruption;
 mod destruction;
 mod disk;
 mod faults;

@@ -210,7 +210,9 @@ impl World {
     /// gone, with that node.
     pub(crate) fn place_replica(
         &mut self,
-        number: usize, place: usize, new: ReplicaId,
+        number: usize,
+        place: usize,
+        new: ReplicaId,
         lost: Option<(ReplicaId, NodeId)>,
     ) {
         let joining = Replica { replica_id: new, node: self.nodes[place].id };

@@ -53,7 +53,9 @@ pub(crate) async fn check(recorder: &Recorder, copies: &Copies) -> Vec<(&'static
 async fn check_chain(
     recorder: &Recorder,
     operations: &[Operation],
-    replica: &Replica, vault: VaultRef, tip: &Tip,
+    replica: &Replica,
+    vault: VaultRef,
+    tip: &Tip,
 ) {
     let chain = match Chain::read(replica, vault, tip.height).await {
         Ok(chain) => chain,

@@ -99,7 +99,9 @@ impl Elasticity {
     /// Starts a change, which continues in the background.
     pub(crate) async fn begin(
         &mut self,
-        nodes: &mut Nodes, kind: Kind, place: usize,
+        nodes: &mut Nodes,
+        kind: Kind,
+        place: usize,
         random: &mut StdRng,
     ) {
         match kind {

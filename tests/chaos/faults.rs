@@ -328,7 +328,9 @@ mod tests {
         let pairs = (0..NODES).flat_map(|from| (0..NODES).map(move |to| (from, to)));
         let pairs = pairs.filter(|(from, to)| from != to);
         let shape = Shape::default();
-        pairs.filter(|&(from, to)| flow(kind, victim, from, to, shape) != Some(Flow::Pass)).collect()
+        pairs
+            .filter(|&(from, to)| flow(kind, victim, from, to, shape) != Some(Flow::Pass))
+            .collect()
     }
 
     #[test]

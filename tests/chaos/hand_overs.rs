@@ -238,7 +238,9 @@ impl Mover {
 /// Injects a fault after every few moves until all moves are done, and prints progress. Returns the fault counts by
 /// kind.
 async fn disturb(
-    nodes: &mut Nodes, mover: &Mover, moving: &JoinHandle<()>,
+    nodes: &mut Nodes,
+    mover: &Mover,
+    moving: &JoinHandle<()>,
     progress: &mut Progress,
     seed: u64,
 ) -> BTreeMap<Kind, u32> {
@@ -306,7 +308,9 @@ async fn converge_after_expiry(nodes: &Nodes, vaults: &[VaultRef]) -> Result<Cop
 
 /// Checks the recorded history. Returns the name and item count of each check.
 async fn check_round(
-    nodes: &Nodes, recorder: &Recorder, vaults: &[VaultRef],
+    nodes: &Nodes,
+    recorder: &Recorder,
+    vaults: &[VaultRef],
     mut witnesses: Witnesses,
 ) -> Vec<(&'static str, u64)> {
     witnesses.finish_polling().await;

@@ -136,7 +136,9 @@ impl Nodes {
     async fn found(
         specs: Vec<ServerSpec>,
         network: Network,
-        on_disks: bool, folder: TempDir, slot: SemaphorePermit<'static>,
+        on_disks: bool,
+        folder: TempDir,
+        slot: SemaphorePermit<'static>,
     ) -> Nodes {
         let (mut nodes, mut disks) = (Vec::new(), Vec::new());
         for (number, mut spec) in specs.into_iter().enumerate() {

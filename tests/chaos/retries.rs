@@ -22,7 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// if there is no leader or no successor before the clients retry. The caller heals both faults.
 pub(crate) async fn step_between_attempts(
     nodes: &mut Nodes,
-    client: &Client, shard: u64, step_ms: i64,
+    client: &Client,
+    shard: u64,
+    step_ms: i64,
 ) -> Option<usize> {
     let leader = nodes.leader(client, shard).await?;
     nodes.pause(leader, true);

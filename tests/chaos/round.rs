@@ -148,7 +148,9 @@ async fn round(nodes: &mut Nodes, plan: Plan, recorder: Arc<Recorder>) -> Report
 async fn heal(
     nodes: &mut Nodes,
     client: &Client,
-    vaults: &[VaultRef], faults: &mut Faults, recorder: &Recorder,
+    vaults: &[VaultRef],
+    faults: &mut Faults,
+    recorder: &Recorder,
 ) -> Duration {
     let begun = Instant::now();
     let mut ready = nodes.wait_ready().await;

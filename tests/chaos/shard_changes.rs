@@ -22,7 +22,9 @@ const SHARDS_MAX: usize = 8;
 const CHANGE_MAX: Duration = Duration::from_secs(60);
 
 /// Attempts one change and records the outcome.
-pub(crate) async fn change(client: Client, recorder: Arc<Recorder>,
+pub(crate) async fn change(
+    client: Client,
+    recorder: Arc<Recorder>,
     kind: Kind,
     mut random: StdRng,
 ) {

@@ -43,7 +43,9 @@ impl Witnesses {
     pub(crate) fn start(
         load: &Arc<Load>,
         replicas: &[Replica],
-        folder: &Path, seed: u64, clocks_are_wrong: bool,
+        folder: &Path,
+        seed: u64,
+        clocks_are_wrong: bool,
     ) -> Witnesses {
         let last_heights = watch::channel(None).0;
         let (mut tasks, mut watchers) = (JoinSet::new(), JoinSet::new());

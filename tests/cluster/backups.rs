@@ -204,7 +204,9 @@ where
 /// Restores one vault, with its history, into the new cluster. The others can be restored later although it is in use.
 async fn restore_single_vault_first(
     tool: &Tool,
-    client: &Client, vault: VaultRef, expected: &Held,
+    client: &Client,
+    vault: VaultRef,
+    expected: &Held,
 ) {
     let restore = format!("snapshot restore backups/all.tar.gz -n acme -v {}", vault.vault);
     let restored = tool.json(&restore);
@@ -265,7 +267,9 @@ async fn kill_during_restore_as_copy(
 /// restores the rest.
 async fn kill_during_in_place_restore(
     tool: &Tool,
-    client: &Client, vault: VaultRef, before: &Held,
+    client: &Client,
+    vault: VaultRef,
+    before: &Held,
 ) {
     let wrong = |number| set(&format!("large-{number}"), b"wrong", 0);
     let height = client.write(vault, (0..LARGE).map(wrong).collect()).await.unwrap().height;
@@ -459,7 +463,9 @@ async fn restore_vault_as_copy(tool: &Tool, client: &Client, expected: &Held) {
 /// Restores one vault in place. The namespace's own entities are left unchanged.
 async fn restore_one_vault_in_place(
     tool: &Tool,
-    client: &Client, vault: VaultRef, expected: &Held,
+    client: &Client,
+    vault: VaultRef,
+    expected: &Held,
     in_place: &str,
 ) {
     let own = VaultRef::new(vault.namespace.0, 0);

@@ -119,7 +119,9 @@ async fn expired_entities_count_as_absent(node: &Node, client: &Client, place: (
 async fn batch(
     node: &Node,
     vault: VaultRef,
-    client: &str, sequence: Option<u64>, value: &[u8],
+    client: &str,
+    sequence: Option<u64>,
+    value: &[u8],
 ) -> Result<v1::batch_write_response::Result, Status> {
     let key = if sequence.is_none() { rand::random::<[u8; 16]>().to_vec() } else { Vec::new() };
     let request = v1::BatchWriteRequest {
@@ -234,7 +236,9 @@ async fn chain(node: &Node, vault: VaultRef, height: u64) -> Vec<(BlockHeader, V
 
 async fn block_range(
     node: &Node,
-    vault: VaultRef, start_height: u64, end_height: u64,
+    vault: VaultRef,
+    start_height: u64,
+    end_height: u64,
 ) -> Result<v1::GetBlockRangeResponse, Status> {
     let request = v1::GetBlockRangeRequest { start_height, end_height, ..about(vault) };
     Ok(node.reads().get_block_range(request).await?.into_inner())

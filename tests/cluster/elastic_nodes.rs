@@ -157,7 +157,9 @@ async fn lose_joining_node(cluster: &mut Cluster, client: &Client, lost: (&str, 
 async fn lose_node_during_vault_move(
     cluster: &mut Cluster,
     client: &Client,
-    points: &Points, vault: VaultRef, lost: (&str, &str),
+    points: &Points,
+    vault: VaultRef,
+    lost: (&str, &str),
 ) {
     points.set("handover::decided=pause").await;
     let [_, target] = siblings(client, vault).await;

@@ -623,7 +623,10 @@ pub(crate) fn client_id(id: &str) -> Option<v1::ClientId> {
 /// The messages of an import with one chunk.
 pub(crate) fn import_of(
     vault: VaultRef,
-    client: &str, number: u64, key: &str, value: &[u8],
+    client: &str,
+    number: u64,
+    key: &str,
+    value: &[u8],
 ) -> [v1::ImportBulkRequest; 2] {
     use v1::import_bulk_request::Message;
     let begin = v1::ImportBegin { client_id: client_id(client), ..about(vault) };

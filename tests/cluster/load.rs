@@ -106,7 +106,9 @@ impl Announcements {
 async fn write(
     client: Client,
     vault: VaultRef,
-    writer: usize, count: Arc<AtomicU64>, stop: Arc<AtomicBool>,
+    writer: usize,
+    count: Arc<AtomicU64>,
+    stop: Arc<AtomicBool>,
 ) -> (VaultRef, BTreeMap<String, Vec<u8>>) {
     let mut written = BTreeMap::new();
     let mut number = 0_u64;

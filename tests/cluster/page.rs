@@ -72,7 +72,9 @@ async fn state_is_shown(operator: &Operator, address: SocketAddr, vault: VaultRe
 /// The page's block proof verifies against an operator's trust file and reveals no keys.
 async fn newest_block_is_proved(
     operator: &Operator,
-    address: SocketAddr, vault: VaultRef, height: u64,
+    address: SocketAddr,
+    vault: VaultRef,
+    height: u64,
     trust_file: &Path,
 ) {
     let path = trust_file.to_str().unwrap();

@@ -9,11 +9,15 @@ pub mod limits;
 mod operation;
 mod printable;
 mod share;
+mod state_key;
+mod validation;
 
 pub use ids::{
-    ClusterId, Digest, InvalidInput, NamespaceId, NodeId, OwnerEpoch, ReplicaId, ShardId, StateKey,
-    StoreId, TxId, VaultId, VaultRef, check_client_string, check_name,
+    ClusterId, Digest, NamespaceId, NodeId, OwnerEpoch, ReplicaId, ShardId, StoreId, TxId, VaultId,
+    VaultRef,
 };
 pub use operation::{Condition, Dedup, Operation, Outcome};
 pub use printable::{printable, printable_json};
 pub use share::{ShardWrites, choose_share};
+pub use state_key::StateKey;
+pub use validation::{InvalidInput, check_client_string, check_name};

@@ -49,9 +49,8 @@ pub fn check(page: &TextFile, texts: &[TextFile]) -> Vec<Finding> {
     }
     let has_path = |cycle: &[&str], path: &&str| cycle.iter().any(|file| file.starts_with(*path));
     for row in &rows {
-        let is_of = |cycle: &Vec<&str>| {
-            covers(row, cycle) && row.iter().all(|path| has_path(cycle, path))
-        };
+        let is_of =
+            |cycle: &Vec<&str>| covers(row, cycle) && row.iter().all(|path| has_path(cycle, path));
         if !cycles.iter().any(is_of) {
             let message = format!("{} do not import each other any more", row.join(", "));
             findings.push(Finding::new(PAGE, message));

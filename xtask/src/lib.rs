@@ -7,8 +7,8 @@
 pub mod api_doc;
 pub mod api_reference;
 pub mod browser_verifier;
-pub mod cycles;
 pub mod code;
+pub mod cycles;
 pub mod deploy;
 pub mod documents;
 pub mod layers;

@@ -109,7 +109,7 @@ impl Repository {
         manifests.flat_map(workspace::check_manifest).collect()
     }
 
-    /// Checks that documents have no broken references and no retired and that every decision is listed.
+    /// Checks that documents have no broken references, and that every decision is listed.
     pub fn document_findings(&self) -> Vec<Finding> {
         let documents = || self.texts.iter().filter(|file| file.path.ends_with(".md"));
         let paths = documents().flat_map(|document| documents::check_paths(document, &self.paths));

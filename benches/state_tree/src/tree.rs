@@ -1,7 +1,7 @@
 //! The state tree as a node uses it: one row per key, write-behind pages, and a memory budget.
 //!
 //! Rows and pages are in memory where the node has RocksDB, so that only the tree is measured. Pages are written and
-//! memory is freed under the same conditions as in `shard/core/src/apply/vault_state.rs`.
+//! memory is freed under the same conditions as in `shard/core/src/apply/vault_cache.rs`.
 
 use ledger_proof::{ListLimits, ListProof, PageWrite, StateTree, TreeAnchor};
 use ledger_types::Digest;

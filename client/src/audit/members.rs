@@ -10,7 +10,7 @@ use ledger_types::{NodeId, StateKey, VaultRef};
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::verifier::question::VerifiedOptions;
+use crate::verifier::proof_request::VerifiedOptions;
 
 /// A node that holds a replica of the vault.
 #[derive(Clone, PartialEq, Eq, Debug)]

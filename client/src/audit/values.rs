@@ -135,7 +135,9 @@ fn shown(key: &[u8]) -> String {
 }
 
 async fn entities(
-    reader: &ReplicaReader<'_>, height: u64, page_token: String,
+    reader: &ReplicaReader<'_>,
+    height: u64,
+    page_token: String,
 ) -> Result<(Vec<ListedKey>, String), ClientError> {
     let (namespace_id, vault_id) = wire_vault(reader.vault)?;
     let request = v1::ListEntitiesRequest {
@@ -156,7 +158,9 @@ async fn entities(
 }
 
 async fn relationships(
-    reader: &ReplicaReader<'_>, height: u64, page_token: String,
+    reader: &ReplicaReader<'_>,
+    height: u64,
+    page_token: String,
 ) -> Result<(Vec<ListedKey>, String), ClientError> {
     let (namespace_id, vault_id) = wire_vault(reader.vault)?;
     let request = v1::ListRelationshipsRequest {

@@ -13,7 +13,7 @@ use super::Client;
 use crate::error::ClientError;
 use crate::transport::Transport;
 use crate::transport::leaders::Route;
-use crate::verifier::question::{ProofRequest, ProvedResponse};
+use crate::verifier::proof_request::{ProofRequest, ProvedResponse};
 use crate::wire::{digest, wire_vault};
 
 /// A verified checkpoint.
@@ -133,7 +133,9 @@ impl Client {
 
 async fn consistency_path(
     transport: &Transport,
-    vault: VaultRef, from_size: u64, to_size: Option<u64>,
+    vault: VaultRef,
+    from_size: u64,
+    to_size: Option<u64>,
     route: Route,
 ) -> Result<WirePath, ClientError> {
     let (namespace_id, vault_id) = wire_vault(vault)?;

@@ -8,7 +8,7 @@ use ledger_types::{StateKey, VaultRef};
 use super::Client;
 use crate::error::{ClientError, VerificationError};
 use crate::reason::Reason;
-use crate::verifier::question::VerifiedOptions;
+use crate::verifier::proof_request::VerifiedOptions;
 
 /// A version of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -34,7 +34,9 @@ impl Client {
     pub async fn move_vaults(
         &self,
         vaults: &[VaultRef],
-        shard: ShardId, dry_run: bool, pause_max_ms: Option<u32>,
+        shard: ShardId,
+        dry_run: bool,
+        pause_max_ms: Option<u32>,
     ) -> Result<VaultMove, ClientError> {
         let vaults = vaults.iter().map(|vault| name(*vault)).collect::<Result<_, _>>()?;
         let shard_id = Some(wire_shard(shard));

@@ -132,7 +132,9 @@ impl Client {
     /// block at `first`.
     pub async fn blocks(
         &self,
-        vault: VaultRef, first: u64, last: u64,
+        vault: VaultRef,
+        first: u64,
+        last: u64,
     ) -> Result<Vec<Block>, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let (start_height, end_height) = (first, last);

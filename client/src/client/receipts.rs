@@ -15,7 +15,7 @@ use super::Client;
 use crate::error::ClientError;
 use crate::transport::Transport;
 use crate::verifier::VaultTrust;
-use crate::verifier::question::{ProofRequest, ProvedResponse};
+use crate::verifier::proof_request::{ProofRequest, ProvedResponse};
 use crate::wire::wire_vault;
 
 /// A transaction that is proved to be in a block.

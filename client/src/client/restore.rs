@@ -26,7 +26,9 @@ impl Client {
     /// few blocks.
     pub async fn block_bytes(
         &self,
-        vault: VaultRef, first: u64, end: u64,
+        vault: VaultRef,
+        first: u64,
+        end: u64,
     ) -> Result<Vec<BlockBytes>, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let end_height = end.min(first.saturating_add(RANGE_BLOCKS)).saturating_sub(1);

@@ -12,7 +12,7 @@ use super::Client;
 use crate::error::ClientError;
 use crate::reason::Reason;
 use crate::verifier::VaultTrust;
-use crate::verifier::question::{KeyReadRequest, VerifiedOptions};
+use crate::verifier::proof_request::{KeyReadRequest, VerifiedOptions};
 
 /// The result of a verified read.
 #[derive(Clone, Debug)]

@@ -17,7 +17,7 @@ use super::Client;
 use crate::error::{ClientError, VerificationError};
 use crate::transport::Transport;
 use crate::verifier::VaultTrust;
-use crate::verifier::question::{ProofRequest, ProvedResponse, VerifiedOptions, wire_height};
+use crate::verifier::proof_request::{ProofRequest, ProvedResponse, VerifiedOptions, wire_height};
 use crate::wire::{wire_consistency, wire_vault};
 
 /// Page size when a whole list is fetched.

@@ -13,7 +13,7 @@ use ledger_types::{NamespaceId, StateKey, VaultRef};
 
 use super::Client;
 use crate::error::ClientError;
-use crate::verifier::question::VerifiedOptions;
+use crate::verifier::proof_request::VerifiedOptions;
 
 impl Client {
     /// The ID of the namespace that has this name now, verified. A namespace keeps its name until its deletion has

@@ -153,7 +153,9 @@ impl Log {
         let begin = self.vault.bodies.iter().map(Vec::len).sum::<usize>() as u64;
         let mut body: Vec<Vec<u8>> = Vec::new();
         for ((key, value), sequence) in changes.iter().zip(begin + 1..) {
-            body.push(self.made(key, value, body.len(), sequence, expires_at, timestamp_ns).encode());
+            body.push(
+                self.made(key, value, body.len(), sequence, expires_at, timestamp_ns).encode(),
+            );
         }
         for (number, (key, value)) in changes.iter().enumerate() {
             self.vault.put(key, value.clone(), expires_at, number);
@@ -164,7 +166,11 @@ impl Log {
 
     /// The transaction that sets a key, with its outcome. Its ID starts with its block and its index there.
     fn made(
-        &self, key: &StateKey, value: &[u8], index: usize, sequence: u64,
+        &self,
+        key: &StateKey,
+        value: &[u8],
+        index: usize,
+        sequence: u64,
         expires_at: u64,
         timestamp_ns: u64,
     ) -> Transaction {

@@ -10,7 +10,7 @@ use ledger_types::{Condition, Digest, Operation, Outcome, StateKey};
 use super::finding::FindingKind;
 use super::trie::Trie;
 use crate::hash;
-use crate::transaction::{Descriptor, Record};
+use crate::record::{Descriptor, Record};
 
 /// The position of an operation in the chain.
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,7 @@
 use ledger_types::Digest;
 
 use crate::hash;
-use crate::transaction::Record;
+use crate::record::Record;
 use crate::tree::bits;
 
 /// A node, by its index among those of its kind.

@@ -11,7 +11,7 @@ use super::{RowsAt, StateTree, TreeStore, bits};
 use crate::encoding::{DecodeError, Reader, Writer};
 use crate::hash;
 use crate::read_fault::ReadFault;
-use crate::transaction::{RECORD_LEN, Record};
+use crate::record::{RECORD_LEN, Record};
 
 /// Length of one step of an encoded path in bytes.
 const STEP_LEN: usize = 2 + Digest::LEN;

@@ -13,7 +13,7 @@ use super::bits;
 use super::key_proof::{KeyProof, ProofError, read_path, write_path};
 use crate::encoding::{DecodeError, Reader, Writer};
 use crate::hash;
-use crate::transaction::{RECORD_LEN, Record};
+use crate::record::{RECORD_LEN, Record};
 
 /// Maximum leaves in one proof: the last leaf of the previous page and a full page of new ones.
 pub const LIST_LEAVES_MAX: usize = PAGE_ITEMS_MAX + 1;

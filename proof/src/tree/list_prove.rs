@@ -11,7 +11,7 @@ use super::list_proof::{
 };
 use super::{RowsAt, StateTree, TreeStore};
 use crate::read_fault::ReadFault;
-use crate::transaction::RECORD_LEN;
+use crate::record::RECORD_LEN;
 
 /// Size limits of one proof. A page has at least one new leaf, whatever the limits are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

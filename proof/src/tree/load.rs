@@ -9,7 +9,7 @@ use super::page::{self, EntryKind};
 use super::{BUCKET_LEAVES, Bucket, StateTree, bits};
 use crate::hash;
 use crate::read_fault::ReadFault;
-use crate::transaction::RECORD_LEN;
+use crate::record::RECORD_LEN;
 
 /// Rows that a scan skips on its way to the next key before it seeks instead.
 const ROWS_SKIPPED_MAX: u32 = 32;

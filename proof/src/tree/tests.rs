@@ -10,7 +10,7 @@ use ledger_types::Digest;
 use proptest::prelude::*;
 
 use super::*;
-use crate::transaction::Record;
+use crate::record::Record;
 
 /// Rows and pages in memory, in the same order as in a store.
 #[derive(Clone, Default)]

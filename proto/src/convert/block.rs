@@ -4,7 +4,8 @@
 use ledger_proof::{AppliedOperation, BlockHeader, Transaction};
 use ledger_types::{Digest, Operation};
 
-use super::ids::{ConvertError, digest, each};
+use super::error::{ConvertError, each};
+use super::ids::digest;
 use super::times::timestamp;
 use crate::v1;
 

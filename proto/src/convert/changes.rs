@@ -4,7 +4,7 @@ use ledger_proof::{AppliedOperation, Transaction};
 use ledger_types::limits::CHANGE_FILTERS_MAX;
 use ledger_types::{Operation, Outcome, TxId, check_client_string};
 
-use super::ids::{ConvertError, each};
+use super::error::{ConvertError, each};
 use super::lists::resource_type;
 use crate::v1;
 use crate::v1::change::Key;
@@ -67,8 +67,11 @@ impl ChangeSelection {
                 Key::Relationship(v1::Relationship { resource, relation, subject })
             }
         };
-        let wanted =
-            self.filters.is_empty() || self.filters.iter().any(|(of, relation)| filter_matches(of, relation.as_deref(), &key));
+        let wanted = self.filters.is_empty()
+            || self
+                .filters
+                .iter()
+                .any(|(of, relation)| filter_matches(of, relation.as_deref(), &key));
         wanted.then(|| v1::Change {
             key: Some(key),
             kind: kind.into(),

@@ -2,7 +2,7 @@
 
 use ledger_types::{ClusterId, Digest, ShardId, StoreId, VaultRef};
 
-use super::ids::{ConvertError, fixed};
+use super::error::{ConvertError, fixed};
 use super::peers;
 use crate::internal;
 

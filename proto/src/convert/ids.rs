@@ -1,168 +1,21 @@
-//! Conversion of identifiers and digests, and the error type shared by all conversions.
+//! Conversion of identifiers and digests.
 //!
 //! Namespace and vault IDs are signed integers on the wire and must not be negative.
-//!
-//! A client ID can be protected by a secret. It then has the format `NAME#sha256:HASH`, where `HASH` is the first half
-//! of the secret's SHA-256 in hex. The ID alone is enough to check the secret, so the cluster stores nothing for it,
-//! and the secret cannot be derived from an ID seen in a block.
 
-use ledger_proof::{DecodeError, hash};
+mod client_secret;
+
 use ledger_types::access::AccessScope;
 use ledger_types::limits::{CLIENT_ID_BYTES_MAX, NAME_BYTES_MAX};
 use ledger_types::{Digest, InvalidInput, NamespaceId, ShardId, TxId, VaultId, VaultRef};
-use thiserror::Error;
 
+use super::error::{ConvertError, check_length, fixed};
 use crate::v1;
+pub use client_secret::{CLIENT_SECRET, GUARD_LEN, guarded_client, may_use_client};
 
 const NAMESPACE: &str = "namespace_id";
 const VAULT: &str = "vault_id";
 const CLIENT: &str = "client_id";
 const SHARD: &str = "shard_id";
-
-/// The request metadata key for the client's secret. It lacks the prefix reserved for nodes, so every node forwards it.
-pub const CLIENT_SECRET: &str = "x-ledger-client-secret";
-/// Separates name and hash.
-const MARK: &str = "#sha256:";
-/// Number of hex digits in the hash.
-const HASH_LEN: usize = 32;
-/// Length that the hash adds to an ID.
-pub const GUARD_LEN: usize = MARK.len() + HASH_LEN;
-
-/// Why a message is invalid. Every variant contains the field's name on the wire.
-#[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the error messages document the variants")]
-pub enum ConvertError {
-    /// The field must be set.
-    #[error("{field} is missing")]
-    Missing { field: &'static str },
-    #[error("{field} is {value} and must not be negative")]
-    Negative { field: &'static str, value: i64 },
-    /// The text is empty, too long, or has an invalid character.
-    #[error(transparent)]
-    Invalid(#[from] InvalidInput),
-    #[error("{field} has {len} bytes and must have {expected}")]
-    WrongLength { field: &'static str, len: usize, expected: usize },
-    #[error("{field} has no items")]
-    NoItems { field: &'static str },
-    #[error("{field} has {count} items, the limit is {max}")]
-    TooMany { field: &'static str, count: usize, max: usize },
-    #[error("{field} is {value} and must be from {min} to {max}")]
-    OutOfRange { field: &'static str, value: u64, min: u64, max: u64 },
-    #[error("{field} has the unknown value {value}")]
-    UnknownValue { field: &'static str, value: i32 },
-    #[error("{field} and {other} are both set; set only one of them")]
-    Both { field: &'static str, other: &'static str },
-    #[error("neither {field} nor {other} is set; set one of them")]
-    Neither { field: &'static str, other: &'static str },
-    /// The flag is explicitly false, which could be misread as the opposite condition.
-    #[error("{field} must be true or unset")]
-    NotTrue { field: &'static str },
-    #[error("{field} must not contain the character {character:?}")]
-    IllegalCharacter { field: &'static str, character: char },
-    /// The value is not supported by this implementation.
-    #[error("{field} {problem}")]
-    NotHere {
-        field: &'static str,
-        /// The required value and the reason.
-        problem: &'static str,
-    },
-    #[error("{field} is reserved for internal use")]
-    NotForClients { field: &'static str },
-    #[error("{field} is 0, the system namespace, which is read-only for clients")]
-    DirectoryNamespace { field: &'static str },
-    /// The bytes are not a canonical encoding.
-    #[error("{field} is malformed: {source}")]
-    NotCanonical { field: &'static str, source: DecodeError },
-    #[error("{field} is inconsistent with the other fields of the message")]
-    Contradiction { field: &'static str },
-    /// An item of a list is invalid.
-    #[error("{list}[{index}]: {source}")]
-    Item { list: &'static str, index: usize, source: Box<ConvertError> },
-}
-
-impl ConvertError {
-    /// The invalid field, with its path through lists, for example `operations[3].key`.
-    pub fn field(&self) -> String {
-        match self {
-            ConvertError::Item { list, index, source } => {
-                format!("{list}[{index}].{}", source.field())
-            }
-            ConvertError::Invalid(invalid) => match invalid {
-                InvalidInput::Empty { field }
-                | InvalidInput::TooLong { field, .. }
-                | InvalidInput::Nul { field, .. }
-                | InvalidInput::BadName { field } => (*field).to_owned(),
-            },
-            ConvertError::Missing { field }
-            | ConvertError::Negative { field, .. }
-            | ConvertError::WrongLength { field, .. }
-            | ConvertError::NoItems { field }
-            | ConvertError::TooMany { field, .. }
-            | ConvertError::OutOfRange { field, .. }
-            | ConvertError::UnknownValue { field, .. }
-            | ConvertError::Both { field, .. }
-            | ConvertError::Neither { field, .. }
-            | ConvertError::NotTrue { field }
-            | ConvertError::IllegalCharacter { field, .. }
-            | ConvertError::NotHere { field, .. }
-            | ConvertError::NotForClients { field }
-            | ConvertError::DirectoryNamespace { field }
-            | ConvertError::NotCanonical { field, .. }
-            | ConvertError::Contradiction { field } => (*field).to_owned(),
-        }
-    }
-
-    /// The same error, attributed to item `index` of `list`.
-    fn of_item(self, list: &'static str, index: usize) -> ConvertError {
-        ConvertError::Item { list, index, source: Box::new(self) }
-    }
-}
-
-/// Converts each item of a list; an error names the item.
-pub(super) fn each<T, U, E: Into<ConvertError>>(
-    list: &'static str,
-    items: impl IntoIterator<Item = T>,
-    convert: impl Fn(T) -> Result<U, E>,
-) -> Result<Vec<U>, ConvertError> {
-    let items = items.into_iter().enumerate();
-    items
-        .map(|(index, item)| convert(item).map_err(|error| error.into().of_item(list, index)))
-        .collect()
-}
-
-/// Reads bytes of a fixed length.
-pub(super) fn fixed<const LEN: usize>(
-    field: &'static str,
-    bytes: &[u8],
-) -> Result<[u8; LEN], ConvertError> {
-    let wrong = |_| ConvertError::WrongLength { field, len: bytes.len(), expected: LEN };
-    bytes.try_into().map_err(wrong)
-}
-
-/// Rejects a length greater than `max`.
-pub(super) fn check_length(
-    field: &'static str,
-    len: usize,
-    max: usize,
-) -> Result<(), ConvertError> {
-    if len > max {
-        return Err(InvalidInput::TooLong { field, len, max }.into());
-    }
-    Ok(())
-}
-
-/// Rejects a list that is empty or longer than `max`.
-pub(super) fn check_count(
-    field: &'static str,
-    count: usize,
-    max: usize,
-) -> Result<(), ConvertError> {
-    match count {
-        0 => Err(ConvertError::NoItems { field }),
-        count if count > max => Err(ConvertError::TooMany { field, count, max }),
-        _ => Ok(()),
-    }
-}
 
 /// Reads a required namespace. Errors: missing, negative.
 pub fn namespace(wire: Option<v1::NamespaceId>) -> Result<NamespaceId, ConvertError> {
@@ -249,33 +102,6 @@ pub fn client(wire: Option<v1::ClientId>) -> Result<String, ConvertError> {
     Ok(wire.id)
 }
 
-/// The client ID for a name and a secret.
-pub fn guarded_client(name: &str, secret: &[u8]) -> String {
-    let hash = hash::plain(secret).to_string();
-    format!("{name}{MARK}{}", &hash[..HASH_LEN])
-}
-
-/// True if a request with this secret, or with none, may use the client ID.
-pub fn may_use_client(client: &str, secret: Option<&[u8]>) -> bool {
-    match guard(client) {
-        Some(digits) => secret.is_some_and(|secret| begins_with(&hash::plain(secret), digits)),
-        None => true,
-    }
-}
-
-/// The hash at the end of a protected client ID.
-fn guard(client: &str) -> Option<&str> {
-    let (_, hash) = client.rsplit_once(MARK)?;
-    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    (hash.len() == HASH_LEN && hash.bytes().all(is_digit)).then_some(hash)
-}
-
-fn begins_with(hash: &Digest, digits: &str) -> bool {
-    let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
-    let pairs = digits.as_bytes().chunks_exact(2).zip(hash.0);
-    pairs.into_iter().all(|(pair, byte)| pair == [digit(byte >> 4), digit(byte & 0xf)])
-}
-
 /// Checks the name of a namespace: not empty, no NUL, at most [`NAME_BYTES_MAX`] bytes.
 pub fn namespace_name(name: String) -> Result<String, ConvertError> {
     let field = "name";
@@ -343,15 +169,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_field_path_includes_list_indexes() {
-        let error = ConvertError::from(InvalidInput::Empty { field: "key" })
-            .of_item("operations", 3)
-            .of_item("operations", 1);
-        assert_eq!(error.field(), "operations[1].operations[3].key");
-        assert_eq!(error.to_string(), "operations[1]: operations[3]: key is empty");
-    }
-
-    #[test]
     fn vault_defaults_to_zero_when_omitted() {
         let namespace_id = Some(v1::NamespaceId { id: 7 });
         let vault_id = Some(v1::VaultId { id: 3 });
@@ -400,30 +217,5 @@ mod tests {
         let short = v1::Hash { value: vec![0; 31] };
         let error = ConvertError::WrongLength { field: "block_hash", len: 31, expected: 32 };
         assert_eq!(digest("block_hash", Some(&short)), Err(error));
-    }
-
-    #[test]
-    fn guarded_client_id_requires_its_secret() {
-        let id = guarded_client("engine-1", b"secret");
-        // The same in any language: sha256("secret").hexdigest()[:32].
-        assert_eq!(id, "engine-1#sha256:2bb80d537b1da3e38bd30361aa855686");
-        assert_eq!(id.len(), "engine-1".len() + GUARD_LEN);
-        assert!(may_use_client(&id, Some(b"secret")));
-        for other in [None, Some(&b""[..]), Some(b"secret "), Some(id.as_bytes())] {
-            assert!(!may_use_client(&id, other), "{other:?}");
-        }
-    }
-
-    #[test]
-    fn unguarded_client_id_needs_no_secret() {
-        let id = guarded_client("engine-1", b"secret");
-        for open in
-            ["engine-1", "engine-1#sha256:", &id[..id.len() - 1], &id.to_uppercase(), &id[9..]]
-        {
-            assert!(may_use_client(open, None) && may_use_client(open, Some(b"x")), "{open}");
-        }
-        // Only the last hash counts.
-        let twice = guarded_client(&id, b"other");
-        assert!(may_use_client(&twice, Some(b"other")) && !may_use_client(&twice, Some(b"secret")));
     }
 }

@@ -3,7 +3,7 @@
 use ledger_types::Operation;
 use ledger_types::limits::OPERATIONS_MAX;
 
-use super::ids::{ConvertError, check_count, each};
+use super::error::{ConvertError, check_count, each};
 use super::writes::operation;
 use crate::v1;
 use crate::v1::operation::Op;

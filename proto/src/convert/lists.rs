@@ -3,7 +3,7 @@
 use ledger_types::limits::STATE_KEY_BYTES_MAX;
 use ledger_types::{StateKey, check_client_string};
 
-use super::ids::{ConvertError, check_length};
+use super::error::{ConvertError, check_length};
 use super::reads::key_prefix;
 use crate::v1;
 use crate::v1::verified_list_request::List;

@@ -4,7 +4,8 @@
 
 use ledger_types::NamespaceId;
 
-use super::ids::{ConvertError, namespace_name};
+use super::error::ConvertError;
+use super::ids::namespace_name;
 use crate::v1;
 
 /// The only region. Published clients give it to everything that has no region of its own.

@@ -2,7 +2,7 @@
 
 use ledger_types::{ClusterId, StoreId};
 
-use super::ids::{ConvertError, fixed};
+use super::error::{ConvertError, fixed};
 use crate::internal;
 
 /// Reads a store's ID. Errors: not 16 bytes long.

@@ -5,7 +5,7 @@ use ledger_types::limits::{
 };
 use ledger_types::{InvalidInput, StateKey, check_client_string};
 
-use super::ids::{ConvertError, check_count, check_length, each};
+use super::error::{ConvertError, check_count, check_length, each};
 use crate::v1;
 use crate::v1::verified_key::Key;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ledger_types::{ClusterId, Digest, NodeId, StoreId};
 
-use super::ids::{ConvertError, fixed};
+use super::error::{ConvertError, fixed};
 use super::peers;
 use crate::internal;
 

@@ -6,9 +6,8 @@
 use ledger_types::limits::{OPERATIONS_MAX, VALUE_BYTES_MAX};
 use ledger_types::{Condition, Dedup, Operation, Outcome, StateKey, VaultRef, check_client_string};
 
-use super::ids::{
-    ConvertError, check_count, check_length, client, each, fixed, writable_vault_ref,
-};
+use super::error::{ConvertError, check_count, check_length, each, fixed};
+use super::ids::{client, writable_vault_ref};
 use crate::v1;
 use crate::v1::operation::Op;
 use crate::v1::set_condition::Condition as WireCondition;

@@ -24,11 +24,15 @@
 pub(crate) mod block;
 mod flush;
 pub(crate) mod genesis;
+pub(crate) mod loaded_vault;
 pub(crate) mod operations;
 pub(crate) mod output;
 mod prove;
+pub(crate) mod session_eviction;
 mod sessions;
-pub(crate) mod vault_state;
+pub(crate) mod slots;
+pub(crate) mod vault_batch;
+mod vault_cache;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -42,8 +46,11 @@ use crate::effects::{CommittedEntries, MembershipUpdate};
 use crate::entry::{EntryData, EntryKind, LogEntry, Rules};
 use crate::rows::{ShardRow, shard_row_key};
 use crate::view::{Family, RowWrite, StateView};
-use block::{BlockBuilder, SessionLimits};
-use vault_state::{LoadedVault, VaultBatch, VaultCache};
+use block::BlockBuilder;
+use loaded_vault::LoadedVault;
+use session_eviction::SessionLimits;
+use vault_batch::VaultBatch;
+use vault_cache::VaultCache;
 
 pub use crate::command::result::CommandResult;
 pub use crate::core_config::ApplyConfig;

@@ -3,7 +3,7 @@
 //! The rows are validated before the replica may start. Nothing is repaired here: inconsistent rows produce a typed
 //! error.
 
-mod damaged;
+mod corruption;
 
 use ledger_proof::ReadFault;
 use ledger_proof::encoding::DecodeError;
@@ -19,7 +19,7 @@ use crate::rows::{
 };
 use crate::view::{Family, RowWrite, StateView};
 
-pub use damaged::{
+pub use corruption::{
     LoadedReplica, LogStart, LostLog, is_log_head_readable, is_without_state, load_replica,
     lost_term,
 };
@@ -81,7 +81,9 @@ impl ShardHead {
     /// Reads a shard's Raft state, and checks what can be checked without its log. `last_entry` is the index of the
     /// last entry row of the shard, if there is one; `node` is the node that owns these rows.
     pub fn read(
-        view: &impl StateView, node: NodeId, shard: ShardId,
+        view: &impl StateView,
+        node: NodeId,
+        shard: ShardId,
         last_entry: Option<u64>,
     ) -> Result<ShardHead, ShardRowsError> {
         let row = shard_row(view, shard)?;
@@ -93,7 +95,9 @@ impl ShardHead {
     /// no configuration, and everything known to be committed counts as applied. It must not apply anything before it
     /// has received a new state.
     pub fn without_state(
-        view: &impl StateView, node: NodeId, shard: ShardId,
+        view: &impl StateView,
+        node: NodeId,
+        shard: ShardId,
         last_entry: Option<u64>,
     ) -> Result<ShardHead, ShardRowsError> {
         let (local, hard_state) = raft_state(view, shard)?;
@@ -105,8 +109,12 @@ impl ShardHead {
         ShardHead::checked(node, shard, row, local, hard_state, last_entry)
     }
 
-    fn checked(node: NodeId, shard: ShardId,
-        row: ShardRow, local: LocalState, mut hard_state: HardState,
+    fn checked(
+        node: NodeId,
+        shard: ShardId,
+        row: ShardRow,
+        local: LocalState,
+        mut hard_state: HardState,
         last_entry: Option<u64>,
     ) -> Result<ShardHead, ShardRowsError> {
         // The commit index is written without its own sync and may lag behind the applied index.
@@ -241,7 +249,9 @@ pub fn unreadable_status(shard: ShardId) -> ReplicaStatus {
 /// Reads entries `low..=high`, all of which must exist.
 fn entries(
     view: &impl StateView,
-    shard: ShardId, low: u64, high: u64,
+    shard: ShardId,
+    low: u64,
+    high: u64,
 ) -> Result<Vec<LogEntry>, ShardRowsError> {
     let mut found = Vec::new();
     let mut failed = None;
@@ -275,7 +285,9 @@ fn missing_entry(shard: ShardId, index: u64) -> ShardRowsError {
 /// bisection instead of reading every entry.
 fn term_runs(
     view: &impl StateView,
-    shard: ShardId, first: u64, last: u64,
+    shard: ShardId,
+    first: u64,
+    last: u64,
 ) -> Result<Vec<(u64, u64)>, ShardRowsError> {
     let term_at = |index| -> Result<u64, ShardRowsError> {
         let value = view.get(Family::Raft, &raft_entry_key(shard, index))?;

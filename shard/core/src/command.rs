@@ -35,9 +35,10 @@ use ledger_proof::EntryPosition;
 use ledger_proof::encoding::DecodeError;
 use ledger_types::{OwnerEpoch, ShardId, VaultRef};
 
-use crate::apply::block::{BlockBuilder, SessionLimits};
+use crate::apply::block::BlockBuilder;
 use crate::apply::output::{ApplyFault, ApplyOutput};
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::session_eviction::SessionLimits;
+use crate::apply::vault_batch::VaultBatch;
 use crate::entry::{Command, EntryData, Rules};
 use crate::rows::{OwnedRow, OwnedState};
 use crate::view::StateView;

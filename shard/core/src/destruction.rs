@@ -267,7 +267,9 @@ mod tests {
     /// Adds a vault with data in every column family, an ownership row in `shard`, and a vault row that names `owner`.
     fn add_vault(
         rows: &mut MemoryRows,
-        vault: VaultRef, shard: ShardId, state: OwnedState,
+        vault: VaultRef,
+        shard: ShardId,
+        state: OwnedState,
         owner: Option<ShardId>,
     ) {
         let line = OwnedRow { owner_epoch: OwnerEpoch(1), state };

@@ -127,20 +127,20 @@ enum Extent {
 }
 
 /// Checks a vault: headers from the first to the last, the block log, transactions of the newest blocks, all keys and
-/// their root. With `is_full` every row is checked, and the blocks are executed again. `go_on` is called every few rows;
-/// once it returns false the check ends without a report.
+/// their root. With `is_full` every row is checked, and the blocks are executed again. `should_continue` is called
+/// every few rows; once it returns false the check ends without a report.
 pub fn check(
     view: &dyn StateView,
     vault: VaultRef,
     is_full: bool,
-    go_on: &dyn Fn() -> bool,
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<Report, CheckError> {
     let row = vault_row(view, vault)?;
     if is_full && row.state_keys > REPLAY_KEYS_MAX {
         return Err(CheckError::TooManyKeys { keys: row.state_keys, max: REPLAY_KEYS_MAX });
     }
     let extent = if is_full { Extent::Replay } else { Extent::Quick };
-    let mut check = Check::new(view, vault, &row, extent, go_on);
+    let mut check = Check::new(view, vault, &row, extent, should_continue);
     let issues = match check.run() {
         Ok(()) | Err(Halt::Enough) => check.issues,
         Err(_) => return Err(CheckError::Stopped),
@@ -187,7 +187,7 @@ struct Check<'a> {
     vault: VaultRef,
     row: &'a VaultRow,
     extent: Extent,
-    go_on: &'a dyn Fn() -> bool,
+    should_continue: &'a dyn Fn() -> bool,
     /// Rows since the last check for cancellation.
     steps: usize,
     /// The block that is being checked; the tip where rows do not belong to a single block.
@@ -200,16 +200,18 @@ struct Check<'a> {
 
 impl<'a> Check<'a> {
     fn new(
-        view: &'a dyn StateView, vault: VaultRef, row: &'a VaultRow,
+        view: &'a dyn StateView,
+        vault: VaultRef,
+        row: &'a VaultRow,
         extent: Extent,
-        go_on: &'a dyn Fn() -> bool,
+        should_continue: &'a dyn Fn() -> bool,
     ) -> Check<'a> {
         Check {
             view,
             vault,
             row,
             extent,
-            go_on,
+            should_continue,
             steps: 0,
             height: 0,
             counts: RowCounts::default(),
@@ -256,7 +258,7 @@ impl<'a> Check<'a> {
             return Ok(());
         }
         self.steps = 0;
-        if (self.go_on)() { Ok(()) } else { Err(Halt::Stopped) }
+        if (self.should_continue)() { Ok(()) } else { Err(Halt::Stopped) }
     }
 
     fn count(&mut self, family: Family) {

@@ -244,11 +244,7 @@ impl NodeCore {
         self.dirty.insert(shard);
     }
 
-    fn message(
-        &mut self, from: NodeId, now: Now,
-        message: &RaftMessage,
-        effects: &mut Effects,
-    ) {
+    fn message(&mut self, from: NodeId, now: Now, message: &RaftMessage, effects: &mut Effects) {
         if let Some(ping) = Ping::decode(message) {
             return self.peers.heard_ping(from, ping, message.is_catching_up);
         }

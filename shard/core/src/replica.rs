@@ -7,23 +7,27 @@
 //! snapshots and repair.
 
 mod closing;
-mod damage;
 mod election;
 mod fetches;
-mod intake;
-mod introductions;
+mod invariants;
 mod leader_suspicion;
+mod leader_verification;
 mod lease;
+mod log_cache;
 mod members;
 mod offers;
-mod preference_rest;
+mod proposals;
 mod quiescence;
 mod reads;
+mod repair;
 mod snapshots;
 mod start;
 mod status;
 mod storage;
+mod throttle;
+mod transfer_backoff;
 mod truncation;
+mod validation;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -42,21 +46,22 @@ use crate::peers::Peers;
 use crate::refused_message::RefusedMessage;
 
 use closing::Closing;
-use damage::Damage;
-use intake::{Pace, Proposal};
-pub use intake::{carries_log_data, message_checksum};
-use introductions::LeaderVerification;
+use invariants::check_hard_state;
 use leader_suspicion::LeaderSuspicion;
+use leader_verification::LeaderVerification;
 use lease::LeaseState;
 use members::ConfDurability;
-use offers::Offers;
-use preference_rest::TransferBackoff;
+use proposals::Proposal;
 use quiescence::Quiescence;
 pub(crate) use quiescence::WakePriority;
 use reads::{ReadRound, WaitingRead};
+use repair::Damage;
 use snapshots::IncomingSnapshot;
 use storage::{LogStorage, from_raft_entry, seal};
-use truncation::{AGE_TICKS, LogSample};
+use throttle::Throttle;
+use transfer_backoff::TransferBackoff;
+use truncation::LogSample;
+pub use validation::{carries_log_data, message_checksum};
 
 /// An uncommitted entry of this leader, and the requests that wait for its commands.
 struct PendingEntry {
@@ -86,18 +91,18 @@ pub(crate) struct RaftReplica {
     members_epoch: u64,
     /// Nodes of the senders that are not in this replica's table.
     unknown_peers: BTreeMap<u64, NodeId>,
-    introductions: LeaderVerification,
-    doubt: LeaderSuspicion,
+    leader_verification: LeaderVerification,
+    leader_suspicion: LeaderSuspicion,
     raw: RawNode<LogStorage>,
     config: CoreConfig,
     random: u64,
     election_timeout: usize,
-    drawn_for: (u64, StateRole, u64),
+    timeout_chosen_for: (u64, StateRole, u64),
     /// The preferred leader. If unset, it is derived from the shard ID.
     preferred_leader: Option<ReplicaId>,
     /// This replica's node should not lead.
     is_ineligible: bool,
-    preference_rest: TransferBackoff,
+    transfer_backoff: TransferBackoff,
     quiescence: Quiescence,
     queue: VecDeque<Proposal>,
     pending: VecDeque<PendingEntry>,
@@ -137,7 +142,7 @@ pub(crate) struct RaftReplica {
     /// Entries or bytes that make a truncation worthwhile.
     truncation_batch: (u64, u64),
     /// Write throttle that limits how fast the log may grow.
-    pace: Pace,
+    throttle: Throttle,
     /// The log is due for the next truncation check.
     is_log_sample_due: bool,
     /// The log at the last truncation check.
@@ -156,40 +161,42 @@ impl RaftReplica {
         lagging_nodes: &BTreeSet<NodeId>,
         full_nodes: &BTreeSet<NodeId>,
     ) -> bool {
-        if self.stands_still() {
+        if self.is_frozen() {
             return true;
         }
         // First, because raft's own tick may reset the record of recently active followers.
-        let mut stirred = self.tick_leading(lagging_nodes, full_nodes);
-        stirred |= self.tick_leaderless();
+        let mut has_effects = self.tick_leading(lagging_nodes, full_nodes);
+        has_effects |= self.tick_leaderless();
         self.keep_from_campaigning();
         self.hold_election_timer(now_ms);
-        stirred |= self.raw.tick();
-        stirred |= self.resume_campaign(now_ms);
+        has_effects |= self.raw.tick();
+        has_effects |= self.resume_campaign(now_ms);
         self.keep_election_timeout();
-        self.introductions.tick(self.config.election_ticks);
-        self.doubt.tick(self.config.election_ticks);
-        stirred |= self.tick_log();
-        stirred |= self.tick_offers();
-        self.tick_pace();
+        self.leader_verification.tick(self.config.election_ticks);
+        self.leader_suspicion.tick(self.config.election_ticks);
+        has_effects |= self.tick_log();
+        has_effects |= self.tick_offers();
+        self.tick_throttle();
         if let Some(round) = &mut self.round {
             round.ticks_left = round.ticks_left.saturating_sub(1);
         }
-        stirred || !self.reads.is_empty() || self.round.is_some() || !self.queue.is_empty()
+        has_effects || !self.reads.is_empty() || self.round.is_some() || !self.queue.is_empty()
     }
 
     /// Processes a message from another replica, received from node `from`. An invalid message is dropped, and reported
     /// if the sender is at fault.
     pub(crate) fn step(
-        &mut self, from: NodeId, now: Now,
+        &mut self,
+        from: NodeId,
+        now: Now,
         message: &RaftMessage,
         peers: &Peers,
         effects: &mut Effects,
     ) {
-        if self.stands_still() {
+        if self.is_frozen() {
             return;
         }
-        if message.payload.first() == Some(&introductions::WORD) {
+        if message.payload.first() == Some(&leader_verification::NON_RAFT_PREFIX) {
             return self.step_non_raft_message(from, message, effects);
         }
         let mut decoded = match self.admit(from, now, message) {
@@ -229,7 +236,7 @@ impl RaftReplica {
         // A rejected message (an unknown responder, a dropped proposal) changes nothing.
         let _ = self.raw.step(decoded);
         let raft = &self.raw.raft;
-        let is_same = self.drawn_for == (raft.term, raft.state, raft.leader_id);
+        let is_same = self.timeout_chosen_for == (raft.term, raft.state, raft.leader_id);
         // raft-rs ignores the election timeout of a leader.
         if !is_same || raft.state != StateRole::Leader {
             self.keep_election_timeout();
@@ -239,16 +246,6 @@ impl RaftReplica {
             self.leader_log_floor = self.leader_log_floor.max(message.log_floor);
             self.heard_commit = self.heard_commit.max(Some(reported.max(message.commit)));
         }
-    }
-
-    /// Queues a command for the next entry.
-    pub(crate) fn propose(&mut self, token: Token, command: Vec<u8>, deadline_ms: u64) {
-        self.queue.push_back(Proposal { token, command, deadline_ms });
-    }
-
-    /// Queues a read for the next ReadIndex request.
-    pub(crate) fn read(&mut self, token: Token, deadline_ms: u64) {
-        self.reads.push(WaitingRead { token, deadline_ms });
     }
 
     /// Everything up to this Ready is durable: its messages may be sent.
@@ -310,9 +307,7 @@ impl RaftReplica {
             if self.is_installing() {
                 break;
             }
-            if self.has_reads() {
-                self.start_read_round(now, effects);
-            }
+            self.start_read_round(now, effects);
             if !self.raw.has_ready() {
                 break;
             }
@@ -320,52 +315,21 @@ impl RaftReplica {
             let ready = self.raw.ready();
             self.handle_ready(ready, effects);
         }
-        if self.is_log_long() {
-            self.truncate(effects);
-        }
-        if !self.confirmed.is_empty() {
-            self.answer_confirmed(effects);
-        }
+        self.truncate(effects);
+        self.answer_confirmed(effects);
         let wanted = self.raw.store().cache.take_wanted();
         if !wanted.is_empty() {
             self.request_fetches(wanted, effects);
         }
-        if self.has_offers() {
-            self.request_snapshots(effects);
-            self.offer_repairs(effects);
-        }
+        self.request_snapshots(effects);
+        self.offer_repairs(effects);
         self.report_change(effects);
         self.check_invariants();
         false
     }
 
-    /// True if a read waits for a ReadIndex request, for its response, or for the state machine.
-    fn has_reads(&self) -> bool {
-        !self.reads.is_empty() || self.round.is_some() || !self.confirmed.is_empty()
-    }
-
-    /// True if the log may be worth truncating: enough of it is applied, or it is large or old.
-    fn is_log_long(&self) -> bool {
-        // The snapshot that replaces a corrupt state will resume from somewhere in the current log.
-        if self.stands_still() || self.damage.is_some() {
-            return false;
-        }
-        let cache = &self.raw.store().cache;
-        let applied = self.applied - (cache.first_index() - 1);
-        let (batch_entries, batch_bytes) = self.truncation_batch;
-        let is_old = self.ticks_since_truncation >= AGE_TICKS && applied > 0;
-        is_old || applied >= batch_entries || cache.log_bytes() >= batch_bytes
-    }
-
-    /// True while a member needs a snapshot or catches up after one, or files of one are still to be released.
-    fn has_offers(&self) -> bool {
-        let offers = self.raw.store().offers.borrow();
-        let Offers { offers, repairs, releases } = &*offers;
-        !(offers.is_empty() && repairs.is_empty() && releases.is_empty())
-    }
-
     /// True while no message, tick or request may touch the shard.
-    fn stands_still(&self) -> bool {
+    fn is_frozen(&self) -> bool {
         self.closing.is_some() || self.incoming.as_ref().is_some_and(IncomingSnapshot::holds_shard)
     }
 
@@ -467,7 +431,7 @@ impl RaftReplica {
             self.apply_conf_changes(&mut committed);
         }
         match is_stopped {
-            true => self.pass_over(),
+            true => self.skip_committed(),
             false => effects.committed.push(committed),
         }
     }
@@ -551,52 +515,6 @@ impl RaftReplica {
     fn leader_node(&self) -> Option<NodeId> {
         self.node_of(self.raw.raft.leader_id).filter(|_| !self.is_leader_silent())
     }
-
-    /// Checks the invariants that hold regardless of what peers send, in release builds too: a replica that violates
-    /// one would send or persist false data. Invalid messages and rows instead produce errors where they are read.
-    fn check_invariants(&self) {
-        let log = &self.raw.raft.raft_log;
-        assert!(
-            self.applied <= self.apply_sent,
-            "the applied index must not exceed the entries sent to apply"
-        );
-        assert!(self.apply_sent <= log.committed, "only committed entries are sent to apply");
-        assert!(log.committed <= log.last_index(), "the commit index is in the log");
-        assert!(
-            log.last_term() <= self.raw.raft.term,
-            "no entry may have a term above the current term"
-        );
-        // A snapshot is sent to apply before it is durable, and the log begins after it.
-        let is_installing = self.is_installing();
-        let is_durable = is_installing || self.apply_sent <= log.persisted;
-        assert!(is_durable, "only durable entries are applied (I1)");
-        let truncated = self.raw.store().cache.first_index() - 1;
-        assert!(is_installing || truncated <= self.applied, "only applied entries are truncated");
-        let leads = self.reported.0 == Role::Leader;
-        assert!(leads || self.pending.is_empty(), "only a leader has pending entries");
-        let knows_conf = !matches!(self.conf_durability, ConfDurability::Unknown);
-        assert_eq!(leads, knows_conf, "only a leader tracks configuration durability");
-        debug_assert!(
-            self.pending.iter().all(|one| one.term == self.raw.raft.term),
-            "requests wait for entries of their own term"
-        );
-        debug_assert!(
-            self.pending.iter().is_sorted_by(|one, next| one.index < next.index),
-            "requests wait in the order of their entries"
-        );
-        debug_assert!(
-            self.unpersisted.iter().is_sorted_by_key(|one| one.ready),
-            "Readys become durable in order (I2)"
-        );
-    }
-}
-
-/// Checks that a new hard state does not retract anything that the previous one promised to other replicas.
-fn check_hard_state(last: HardState, new: HardState) {
-    assert!(new.term >= last.term, "the term must not decrease");
-    assert!(new.commit >= last.commit, "the commit index must not decrease");
-    let may_vote = new.term > last.term || last.vote == raft::INVALID_ID;
-    assert!(may_vote || new.vote == last.vote, "a replica votes at most once per term");
 }
 
 #[cfg(test)]

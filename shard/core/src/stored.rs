@@ -9,7 +9,7 @@ use ledger_proof::transaction::AppliedOperation;
 use ledger_proof::{BlockHeader, LogNodes, ReadFault, Transaction, TreeAnchor, TreeStore, hash};
 use ledger_types::{Digest, Operation, Outcome, StateKey, VaultRef};
 
-use crate::apply::operations::state_keys;
+use crate::apply::slots::state_keys;
 use crate::rows::{
     LogNodeRow, RECORD_LEN, TreeRow, VaultRow, block_body_key, block_header_key,
     block_log_node_key, decode_body, latest_key, prefix_end, split_tree_key, tree_anchor_range,

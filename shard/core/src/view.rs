@@ -54,7 +54,9 @@ pub trait StateView: Sync {
 /// Visits rows like [`StateView::scan`], until `visit` returns false or fails.
 pub(crate) fn try_scan(
     view: &dyn StateView,
-    family: Family, from: &[u8], to: &[u8],
+    family: Family,
+    from: &[u8],
+    to: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, ReadFault>,
 ) -> Result<(), ReadFault> {
     let mut ended = Ok(true);

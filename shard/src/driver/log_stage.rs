@@ -10,7 +10,7 @@ use ledger_shard_core::effects::{FetchLog, Input};
 use crate::Fatal;
 use crate::apply_worker::ApplySender;
 use crate::ingress::{Event, ExclusiveJob};
-use crate::stages::{LogBatch, LogSink};
+use crate::log_sink::{LogBatch, LogSink};
 use crate::threads::spawn;
 
 /// Maximum number of outstanding log batches: one being written, and one accumulating behind it.

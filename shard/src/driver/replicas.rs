@@ -19,10 +19,10 @@ use tracing::debug;
 
 use super::EventLoop;
 use crate::boot::{BootError, load_shard};
-use crate::damage::{is_transient_error, retry_on_exhaustion};
+use crate::corruption::{is_transient_error, retry_on_exhaustion};
 use crate::ingress::ExclusiveJob;
+use crate::log_sink::stored_promise;
 use crate::reads::StoreView;
-use crate::stages::stored_promise;
 use crate::store::Store;
 
 /// The local replicas that are not running, or are about to stop.

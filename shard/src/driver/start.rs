@@ -18,17 +18,20 @@ use thiserror::Error;
 use super::replicas::Replicas;
 use super::{DriverMode, EventLoop, LogStage, Proposals};
 use crate::Fatal;
+use crate::apply_stage::ApplyStage;
+use crate::apply_threads::ApplyThreads;
 use crate::apply_worker::ApplyWorker;
 use crate::callbacks::{BlockListener, Outbox, SnapshotFetcher};
 use crate::clock::Clock;
-use crate::damage::CorruptReplicas;
+use crate::corruption::CorruptReplicas;
+use crate::disk_space_tracker::DiskSpaceTracker;
 use crate::handle::{HandleState, ShardHandle, StatusWriter};
-use crate::ingress::{DiskSpaceTracker, Event, Gauge, IN_FLIGHT_BYTES_MAX};
+use crate::ingress::{Event, Gauge, IN_FLIGHT_BYTES_MAX};
+use crate::log_sink::{LogBatch, LogSink};
 use crate::metrics::Metrics;
 use crate::reads::StateReader;
 use crate::refusals::Refusals;
 use crate::snapshots::{SnapshotError, SnapshotStore, WorkerParts, Workers, marked_shards};
-use crate::stages::{ApplyStage, ApplyThreads, LogBatch, LogSink};
 use crate::store::{Store, StoreError};
 use crate::threads::spawn;
 
@@ -236,10 +239,11 @@ fn shared_state(
     config: &DriverConfig,
 ) -> Result<(HandleState, Receiver<Event>), DriverError> {
     let (sender, events) = unbounded();
-    let (metrics, rooms) = (Arc::<Metrics>::default(), Arc::<DiskSpaceTracker>::default());
+    let (metrics, disk_space) = (Arc::<Metrics>::default(), Arc::<DiskSpaceTracker>::default());
     let damages = Arc::new(CorruptReplicas::new(sender.clone(), metrics.clone()));
     let cluster = parts.store.cluster()?.unwrap_or_default();
-    let snapshots = SnapshotStore::open(parts.store.directory(), cluster, metrics.clone(), rooms.clone())?;
+    let snapshots =
+        SnapshotStore::open(parts.store.directory(), cluster, metrics.clone(), disk_space.clone())?;
     snapshots.remove_outdated(&parts.store)?;
     let state = HandleState {
         sender,
@@ -250,7 +254,7 @@ fn shared_state(
         metrics,
         damages,
         snapshots,
-        rooms,
+        disk_space,
         clock: parts.clock.clone(),
         contact_limits: ContactLimits::of(&config.core),
         closed: AtomicBool::new(false),

@@ -13,7 +13,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId, StateKey, VaultRef};
 
 use super::StateReader;
 use crate::boot::{self, LogEnd};
-use crate::damage::is_transient_error;
+use crate::corruption::is_transient_error;
 use crate::snapshots::SnapshotError;
 use crate::snapshots::owned_vaults::owned_vaults;
 

@@ -2,10 +2,9 @@
 
 use ledger_proof::EntryPosition;
 use ledger_shard_core::apply::genesis_rows;
-use ledger_shard_core::query;
 use ledger_shard_core::rows::vault_row_key;
-use ledger_shard_core::view::{MemoryRows, RowWrite};
-use ledger_types::{OwnerEpoch, VaultRef};
+use ledger_shard_core::view::{Family, MemoryRows, RowWrite, StateView};
+use ledger_types::OwnerEpoch;
 
 use super::*;
 use crate::tests::damage::damage;

@@ -19,8 +19,8 @@ use ledger_types::{ClusterId, ShardId, VaultRef};
 use super::error::SnapshotError;
 use super::files::KeyValueWriter;
 use super::owned_vaults::listed_vaults;
+use crate::disk_space_tracker::DiskSpaceTracker;
 use crate::fail_point;
-use crate::ingress::DiskSpaceTracker;
 use crate::reads::StoreView;
 use crate::store::Store;
 
@@ -39,7 +39,9 @@ pub(super) struct SnapshotTarget {
 pub(super) fn create_snapshot(
     store: &Store,
     wanted: &CreateSnapshot,
-    target: &SnapshotTarget, stop: &AtomicBool, rooms: &DiskSpaceTracker,
+    target: &SnapshotTarget,
+    stop: &AtomicBool,
+    disk_space: &DiskSpaceTracker,
 ) -> Result<SnapshotManifest, SnapshotError> {
     fail_point!("snapshot::cut_begin");
     let shard = wanted.shard;
@@ -55,12 +57,12 @@ pub(super) fn create_snapshot(
     fs::create_dir_all(&target.directory)
         .map_err(SnapshotError::file("create", &target.directory))?;
     let out = KeyValueWriter::new(&target.directory, target.file_target_bytes);
-    let mut writer = SnapshotRowWriter { view: &view, out, stop, rooms };
+    let mut writer = SnapshotRowWriter { view: &view, out, stop, disk_space };
     let vaults = writer.tables(shard, &row)?;
     for family in VAULT_FAMILIES {
         for &vault in &vaults {
             let (from, to) = vault_range(vault);
-writer.range(family, &from, &to)?;
+            writer.range(family, &from, &to)?;
         }
     }
     let files = writer.out.finish()?;
@@ -79,7 +81,7 @@ struct SnapshotRowWriter<'a> {
     view: &'a StoreView<'a>,
     out: KeyValueWriter<'a>,
     stop: &'a AtomicBool,
-    rooms: &'a DiskSpaceTracker,
+    disk_space: &'a DiskSpaceTracker,
 }
 
 impl SnapshotRowWriter<'_> {
@@ -112,19 +114,16 @@ impl SnapshotRowWriter<'_> {
             vaults.push(vault);
         }
         let (from, to) = owned_rows_range(shard);
-self.range(Family::Vaults, &from, &to)?;
+        self.range(Family::Vaults, &from, &to)?;
         Ok(vaults)
     }
 
-    fn range(
-        &mut self,
-        family: Family, from: &[u8], to: &[u8],
-    ) -> Result<(), SnapshotError> {
+    fn range(&mut self, family: Family, from: &[u8], to: &[u8]) -> Result<(), SnapshotError> {
         let mut failed = None;
         self.view.scan_cold(family, from, to, &mut |key, value| {
             let pushed = match () {
                 () if self.stop.load(Ordering::Relaxed) => Err(SnapshotError::Stopped),
-                () if self.rooms.is_locally_full() => Err(SnapshotError::DiskFull),
+                () if self.disk_space.is_locally_full() => Err(SnapshotError::DiskFull),
                 () => self.out.push(family, key, value),
             };
             failed = pushed.err();

@@ -36,9 +36,10 @@ use super::files::{
     remove_directory,
 };
 use super::owned_vaults::{listed_vaults, owner_besides, split_owned_row};
+use crate::apply_stage::with_applier_locked;
 use crate::fail_point;
+use crate::log_sink::stored_promise;
 use crate::reads::StoreView;
-use crate::stages::{stored_promise, with_applier_locked};
 use crate::store::{Store, StoreBatch, StoreError};
 
 const MARKER_PREFIX: &[u8] = b"install/";
@@ -533,7 +534,7 @@ pub(crate) fn marked_shards(store: &Store) -> Result<Vec<ShardId>, StoreError> {
 
 type MarkedShard = (ShardId, Result<Marker, DecodeError>);
 
-fn markers(store: &Store) -> Result<Vec<MarkedShard>, StoreError> {
+pub(super) fn markers(store: &Store) -> Result<Vec<MarkedShard>, StoreError> {
     let mut marked = Vec::new();
     store.scan_meta(MARKER_PREFIX, &mut |key, value| {
         let shard = key.get(MARKER_PREFIX.len()..).and_then(|shard| shard.try_into().ok());
@@ -543,7 +544,12 @@ fn markers(store: &Store) -> Result<Vec<MarkedShard>, StoreError> {
     Ok(marked)
 }
 
-fn finish_one(store: &Store, shard: ShardId, marker: Marker) -> Result<u64, SnapshotError> {
+/// Resumes one installation from its marker, and returns the snapshot's index.
+pub(super) fn finish_one(
+    store: &Store,
+    shard: ShardId,
+    marker: Marker,
+) -> Result<u64, SnapshotError> {
     let damaged = |detail: String| SnapshotError::Manifest { shard, detail };
     let directory = incoming_directory(store.directory(), marker.id);
     let bytes =

@@ -126,7 +126,7 @@ impl Staging {
         digest: &Digest,
     ) -> Result<(), SnapshotError> {
         drop(self.incoming()?);
-        if self.store.rooms.is_locally_full() {
+        if self.store.disk_space.is_locally_full() {
             return Err(SnapshotError::DiskFull);
         }
         let next = self.next();

@@ -22,7 +22,7 @@ use super::files::{
     DIRECTORY, FILE_TARGET_BYTES, IN, OUT, file_path, incoming_directory, read_manifest,
     remove_directory,
 };
-use crate::ingress::DiskSpaceTracker;
+use crate::disk_space_tracker::DiskSpaceTracker;
 use crate::metrics::Metrics;
 use crate::reads::StoreView;
 use crate::store::Store;
@@ -35,7 +35,7 @@ pub struct SnapshotStore {
     data: PathBuf,
     pub(super) cluster: ClusterId,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) rooms: Arc<DiskSpaceTracker>,
+    pub(super) disk_space: Arc<DiskSpaceTracker>,
     pub(super) tables: Mutex<Tables>,
 }
 
@@ -79,12 +79,14 @@ impl SnapshotStore {
     /// before the restart; incoming ones can be resumed.
     pub(crate) fn open(
         data: &Path,
-        cluster: ClusterId, metrics: Arc<Metrics>, rooms: Arc<DiskSpaceTracker>,
+        cluster: ClusterId,
+        metrics: Arc<Metrics>,
+        disk_space: Arc<DiskSpaceTracker>,
     ) -> Result<Arc<SnapshotStore>, SnapshotError> {
         remove_directory(&data.join(DIRECTORY).join(OUT))?;
         let tables = Tables { incoming: find_incoming(data)?, ..Tables::default() };
         let (data, tables) = (data.to_owned(), Mutex::new(tables));
-        Ok(Arc::new(SnapshotStore { data, cluster, metrics, rooms, tables }))
+        Ok(Arc::new(SnapshotStore { data, cluster, metrics, disk_space, tables }))
     }
 
     /// Removes received snapshots that are not newer than the shard's state. They remain if the process exits between
@@ -160,7 +162,7 @@ impl SnapshotStore {
         let (cluster, directory) = (self.cluster, self.outgoing_directory(id));
         let target =
             SnapshotTarget { id, cluster, directory, file_target_bytes: FILE_TARGET_BYTES };
-        match create_snapshot(store, wanted, &target, stop, &self.rooms) {
+        match create_snapshot(store, wanted, &target, stop, &self.disk_space) {
             Ok(manifest) => {
                 self.keep(&manifest);
                 Ok(manifest)

@@ -36,7 +36,7 @@ use super::install::{Install, Kind, Marker};
 use super::staging::Staging;
 use super::store::SnapshotStore;
 use crate::boot;
-use crate::ingress::DiskSpaceTracker;
+use crate::disk_space_tracker::DiskSpaceTracker;
 use crate::metrics::Metrics;
 use crate::reads::{StoreView, scan};
 use crate::store::Store;
@@ -229,7 +229,9 @@ fn create_small(node: &Node, snapshots: &SnapshotStore) -> SnapshotManifest {
     let manifest = create_snapshot(
         &node.store,
         &wanted(),
-        &target, &AtomicBool::new(false), &DiskSpaceTracker::default(),
+        &target,
+        &AtomicBool::new(false),
+        &DiskSpaceTracker::default(),
     )
     .unwrap();
     snapshots.keep(&manifest);

@@ -26,7 +26,7 @@ use super::install::{Install, Marker, run};
 use super::store::SnapshotStore;
 use crate::Fatal;
 use crate::clock::cpu_wait_ns;
-use crate::damage::{CorruptReplicas, is_transient_error};
+use crate::corruption::{CorruptReplicas, is_transient_error};
 use crate::destruction::{Destruction, delete_released};
 use crate::ingress::{Event, ExclusiveJob};
 use crate::metrics::Metrics;

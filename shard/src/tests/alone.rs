@@ -13,7 +13,7 @@ use ledger_types::Digest;
 use super::running::{RunningCluster, wait_until, writes};
 use super::*;
 use crate::boot::log_end;
-use crate::stages::stored_promise;
+use crate::log_sink::stored_promise;
 
 const SHARD: u64 = 1;
 const SURVIVOR: u64 = 2;

@@ -6,7 +6,7 @@ use ledger_shard_core::rows::raft_hard_state_key;
 
 use super::running::{RunningCluster, left_behind, wait_until, writes};
 use super::*;
-use crate::stages::stored_promise;
+use crate::log_sink::stored_promise;
 use crate::vault_blocks::compaction_reads;
 
 /// Maximum number of vaults created in each shard during a repair.

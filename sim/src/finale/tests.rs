@@ -17,7 +17,9 @@ const SHARD: ShardId = ShardId(1);
 /// What the final checks report after a row was replaced on one replica, or on all.
 fn with_another_row(
     world: &mut World,
-    is_on_each: bool, family: Family, key: &[u8],
+    is_on_each: bool,
+    family: Family,
+    key: &[u8],
     value: Option<Vec<u8>>,
 ) -> (&'static str, String) {
     let members = world.plans[NUMBER].members.keys().copied();
@@ -123,8 +125,7 @@ fn missing_vault_or_wrong_tip_is_detected() {
         let mut other = row.clone();
         change(&mut other);
         let key = vault_row_key(vault);
-        let found =
-            with_another_row(&mut world, true, Family::Vaults, &key, Some(other.encode()));
+        let found = with_another_row(&mut world, true, Family::Vaults, &key, Some(other.encode()));
         assert_eq!(found.0, "contents", "{found:?}");
         assert!(found.1.contains("ends with"), "{found:?}");
     }

@@ -81,7 +81,9 @@ impl Chain {
 
     /// Executes an operation and returns its expected result; `Err` if its condition does not hold.
     fn execute(
-        &mut self, height: u64, now_s: u64,
+        &mut self,
+        height: u64,
+        now_s: u64,
         operation: &Operation,
     ) -> Result<Outcome, String> {
         let (key, value) = match operation {
@@ -373,7 +375,10 @@ impl Checker {
 }
 
 fn apply_transaction(
-    chain: &mut Chain, vault: VaultRef, place: (u64, u32), now_s: u64,
+    chain: &mut Chain,
+    vault: VaultRef,
+    place: (u64, u32),
+    now_s: u64,
     transaction: &Transaction,
     requests: &mut [TrackedRequest],
 ) -> Result<(), String> {

@@ -96,7 +96,8 @@ impl Api {
         StateKey::check_relationship(resource, relation, subject).map_err(ConvertError::from)?;
         let fresh = consistency(message.consistency)?;
         let local = |_: &VaultRow, message: &v1::CheckRelationshipRequest| {
-            let (resource, relation, subject) = (&message.resource, &message.relation, &message.subject);
+            let (resource, relation, subject) =
+                (&message.resource, &message.relation, &message.subject);
             let found = call.context.reader.has_relationship(vault, resource, relation, subject);
             let (checked_at_height, exists) = found.map_err(query_failure)?;
             Ok(v1::CheckRelationshipResponse { exists, checked_at_height })

@@ -7,7 +7,7 @@
 use ledger_proof::{PageWrite, ReadFault};
 use ledger_types::VaultRef;
 
-use super::vault_state::LoadedVault;
+use super::loaded_vault::LoadedVault;
 use crate::rows::{
     RetiredPage, TreeRow, VaultRow, history_key, retired_page_key, retired_page_range,
     split_tree_key, stored_vault_row, tree_anchor_key, tree_page_key,

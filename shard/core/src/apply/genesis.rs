@@ -8,7 +8,7 @@ use ledger_proof::{
 };
 use ledger_types::{Digest, OwnerEpoch, ShardId, StateKey, VaultRef};
 
-use super::vault_state::LoadedVault;
+use super::loaded_vault::LoadedVault;
 use crate::rows::{
     Family, OwnedRow, OwnedState, VaultRow, VaultStatus, block_header_key, latest_key,
     owned_row_key, vault_row_key,

@@ -5,7 +5,7 @@
 use ledger_types::{StateKey, VaultRef};
 
 use super::Applier;
-use super::vault_state::LoadedVault;
+use super::loaded_vault::LoadedVault;
 use crate::query::{ListRequest, LogSizes, ProvedList, QueryError, StateAt, StateProof};
 use crate::rows::VaultStatus;
 use crate::view::StateView;

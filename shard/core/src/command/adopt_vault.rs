@@ -16,7 +16,7 @@ use super::init_vault::read_log_epoch;
 use super::result::CommandResult;
 use super::{CommandContext, ReplicatedCommand, Scope};
 use crate::apply::output::ApplyFault;
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::vault_batch::VaultBatch;
 use crate::entry::ELASTIC_LEVEL;
 use crate::quorum_recovery::closed_row;
 use crate::rows::{OwnedRow, OwnedState, VaultRow};

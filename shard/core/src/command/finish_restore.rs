@@ -16,7 +16,7 @@ use super::system::{SYSTEM_CLIENT, own_tx_id};
 use super::{CommandContext, ReplicatedCommand, Scope};
 use crate::apply::block::BlockBuilder;
 use crate::apply::output::ApplyFault;
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::vault_batch::VaultBatch;
 use crate::entry::ELASTIC_LEVEL;
 use crate::rows::VaultStatus;
 

@@ -13,7 +13,7 @@ use super::result::CommandResult;
 use super::{CommandContext, ReplicatedCommand, Scope};
 use crate::apply::genesis::{NewVault, born};
 use crate::apply::output::{ApplyFault, NewBlock};
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::vault_batch::VaultBatch;
 use crate::entry::ELASTIC_LEVEL;
 use crate::rows::read_retention_blocks;
 

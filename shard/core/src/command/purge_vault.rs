@@ -10,7 +10,7 @@ use ledger_proof::encoding::DecodeError;
 use super::result::CommandResult;
 use super::{CommandContext, ReplicatedCommand, Scope, body_without_fields};
 use crate::apply::output::ApplyFault;
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::vault_batch::VaultBatch;
 use crate::rows::VaultStatus;
 
 /// The command's body.

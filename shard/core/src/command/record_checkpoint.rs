@@ -14,7 +14,7 @@ use ledger_proof::{Checkpoint, SignedNote};
 use super::result::CommandResult;
 use super::{CommandContext, ReplicatedCommand, Scope};
 use crate::apply::output::{ApplyFault, RecordedCheckpoint};
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::vault_batch::VaultBatch;
 use crate::rows::{VaultRow, checkpoint_key, encode_checkpoint};
 use crate::view::{Family, RowWrite};
 

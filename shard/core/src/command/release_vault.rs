@@ -12,7 +12,7 @@ use ledger_types::{OwnerEpoch, ShardId};
 use super::result::CommandResult;
 use super::{CommandContext, ReplicatedCommand, Scope, body_without_fields};
 use crate::apply::output::ApplyFault;
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::vault_batch::VaultBatch;
 use crate::entry::ELASTIC_LEVEL;
 use crate::rows::{OwnedRow, OwnedState};
 

@@ -18,9 +18,9 @@ use super::write::contract;
 use super::{CommandContext, ReplicatedCommand, Scope, TIME_NS_MAX};
 use crate::apply::block::BlockBuilder;
 use crate::apply::genesis::born;
-use crate::apply::operations::{LiveRow, Target};
 use crate::apply::output::ApplyFault;
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::slots::{LiveRow, Target};
+use crate::apply::vault_batch::VaultBatch;
 use crate::entry::ELASTIC_LEVEL;
 use crate::rows::{ClientRow, SessionsRow, VaultStatus, owned_row_key};
 
@@ -130,7 +130,9 @@ fn rows_of(transaction: &Transaction, batch: &mut VaultBatch) -> (Vec<Target>, O
 
 /// Creates the vault with its original first block.
 fn create(
-    header: &BlockHeader, log_epoch: u64, retention_blocks: u64,
+    header: &BlockHeader,
+    log_epoch: u64,
+    retention_blocks: u64,
     context: &mut CommandContext<'_>,
 ) -> Result<Result<(), RestoreRejection>, ApplyFault> {
     let height = header.height;

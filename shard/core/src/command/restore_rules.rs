@@ -15,7 +15,7 @@ use ledger_types::Dedup;
 use super::TIME_NS_MAX;
 use super::result::BlockRule;
 use super::write::contract;
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::vault_batch::VaultBatch;
 use crate::rows::{ClientRow, SessionsRow};
 
 /// The first rule that `block` breaks as the successor of `tip`. `log_epoch` is the epoch that the vault gets at the end

@@ -10,7 +10,7 @@ use super::init_vault::InitVault;
 use super::result::CommandResult;
 use super::{CommandContext, ReplicatedCommand, Scope};
 use crate::apply::output::ApplyFault;
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::vault_batch::VaultBatch;
 use crate::entry::ELASTIC_LEVEL;
 
 /// The command's body.

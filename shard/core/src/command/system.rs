@@ -56,9 +56,9 @@ pub use vaults::{ActivateVault, CreateVault, DeleteVault, FinishDeleteVault, Ret
 
 use super::result::CommandResult;
 use super::{CommandContext, ReplicatedCommand, Scope};
-use crate::apply::operations::LiveRow;
 use crate::apply::output::ApplyFault;
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::slots::LiveRow;
+use crate::apply::vault_batch::VaultBatch;
 use crate::rows::{latest_key, prefix_end, split_latest};
 use crate::view::{Family, StateView, try_scan};
 use draft::Draft;

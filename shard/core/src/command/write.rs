@@ -9,9 +9,9 @@ use ledger_types::{Dedup, Digest, Operation, StateKey, TxId};
 use super::result::{CommandResult, CommittedWrite, WriteResult};
 use super::{CommandContext, ReplicatedCommand, Scope};
 use crate::apply::block::{BlockBuilder, outcomes_of};
-use crate::apply::operations::Target;
 use crate::apply::output::ApplyFault;
-use crate::apply::vault_state::VaultBatch;
+use crate::apply::slots::Target;
+use crate::apply::vault_batch::VaultBatch;
 use crate::rows::{ClientRow, DedupMode, SessionRow, SessionsRow};
 use crate::view::StateView;
 

@@ -188,7 +188,9 @@ impl<'a> Check<'a> {
     /// Checks a block's transactions. True if it could be replayed.
     fn body(
         &mut self,
-        bodies: &mut RowCursor<'_>, header: &BlockHeader, header_bytes: &[u8],
+        bodies: &mut RowCursor<'_>,
+        header: &BlockHeader,
+        header_bytes: &[u8],
         replay: Option<&mut Replay>,
     ) -> Result<bool, Halt> {
         let height = header.height;

@@ -231,7 +231,9 @@ impl<'a> List<'a> {
     pub(super) fn new(
         view: &'a dyn StateView,
         vault: VaultRef,
-        prefix: &'a [u8], height: u64, is_tip: bool,
+        prefix: &'a [u8],
+        height: u64,
+        is_tip: bool,
     ) -> List<'a> {
         List { view, vault, prefix, height, is_tip, rows_left: Cell::new(usize::MAX) }
     }

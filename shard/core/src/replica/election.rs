@@ -10,7 +10,7 @@ use raft::StateRole;
 
 use super::RaftReplica;
 use super::members::ConfDurability;
-use super::preference_rest::TransferBackoff;
+use super::transfer_backoff::TransferBackoff;
 use crate::effects::{Effects, Refusal, Reply, Role};
 use crate::leadership_transfers::successor;
 
@@ -23,7 +23,7 @@ impl RaftReplica {
         if self.preferred_leader != preferred {
             self.preferred_leader = preferred;
             // The backoff applied only to the previously preferred voter.
-            self.preference_rest = TransferBackoff::default();
+            self.transfer_backoff = TransferBackoff::default();
             self.randomize_election_timeout();
             self.keep_election_timeout();
         }
@@ -56,7 +56,7 @@ impl RaftReplica {
         lagging_nodes: &BTreeSet<NodeId>,
         full_nodes: &BTreeSet<NodeId>,
     ) -> bool {
-        self.preference_rest.tick();
+        self.transfer_backoff.tick();
         if self.raw.raft.state != StateRole::Leader {
             self.ticks_leading = 0;
             return false;
@@ -121,7 +121,7 @@ impl RaftReplica {
         // flags.
         let window = u32::try_from(self.config.election_ticks).unwrap_or(u32::MAX);
         let is_time = is_time_to_transfer(self.ticks_leading, self.config.spread_ticks, window)
-            && self.preference_rest.is_over(self.config.spread_ticks);
+            && self.transfer_backoff.is_over(self.config.spread_ticks);
         if !is_time || self.raw.raft.lead_transferee.is_some() {
             return false;
         }
@@ -137,7 +137,7 @@ impl RaftReplica {
             && progress.is_some_and(|one| one.recent_active && one.matched >= commit)
             && self.table.get(&preferred).is_some_and(|node| !lagging_nodes.contains(node));
         if is_ready {
-            self.preference_rest.begin(self.config.spread_ticks);
+            self.transfer_backoff.begin(self.config.spread_ticks);
             self.transfer(ReplicaId(preferred));
         }
         is_ready
@@ -149,7 +149,7 @@ impl RaftReplica {
         let knows_leader = self.raw.raft.leader_id != raft::INVALID_ID;
         // raft itself would let a learner campaign, and at once elect a replica that knows of no voters.
         let may_lead =
-            self.raw.raft.promotable() && !self.stands_still() && !self.is_voting_suspended();
+            self.raw.raft.promotable() && !self.is_frozen() && !self.is_voting_suspended();
         if may_lead && !self.has_campaigned && !knows_leader {
             if self.is_campaign_embargoed(now_ms) {
                 self.lease.is_campaign_deferred = true;
@@ -229,8 +229,8 @@ impl RaftReplica {
     pub(super) fn keep_election_timeout(&mut self) {
         let raft = &self.raw.raft;
         let seen = (raft.term, raft.state, raft.leader_id);
-        if seen != self.drawn_for {
-            self.drawn_for = seen;
+        if seen != self.timeout_chosen_for {
+            self.timeout_chosen_for = seen;
             self.randomize_election_timeout();
         }
         let timeout = match self.defers_campaign() || self.is_voting_suspended() {

@@ -4,7 +4,7 @@
 //! Unapplied entries are never dropped.
 
 use super::RaftReplica;
-use super::storage::WantedRange;
+use super::log_cache::WantedRange;
 use crate::effects::{Effects, FetchLog, TruncateLog};
 use crate::entry::LogEntry;
 
@@ -45,7 +45,7 @@ impl RaftReplica {
     /// vote after its next start.
     pub(crate) fn log_damaged(&mut self, effects: &mut Effects) {
         let (begins, index) = (self.raw.store().cache.first_index() - 1, self.applied);
-        if index < begins || self.damage.is_some() || self.stands_still() {
+        if index < begins || self.damage.is_some() || self.is_frozen() {
             return;
         }
         let replaced = Some(self.raw.store().hard_state);

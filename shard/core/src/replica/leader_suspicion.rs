@@ -13,7 +13,7 @@ pub(super) struct LeaderSuspicion {
 impl LeaderSuspicion {
     /// An entry of this term's leader was rejected.
     pub(super) fn begin(&mut self, term: u64) {
-        if self.since.is_none_or(|(doubted, _)| doubted != term) {
+        if self.since.is_none_or(|(suspected, _)| suspected != term) {
             self.since = Some((term, 0));
         }
     }
@@ -38,6 +38,6 @@ impl LeaderSuspicion {
 
     /// True while the leader of this term is ignored.
     pub(super) fn ignores_leader_of(&self, term: u64, election_ticks: usize) -> bool {
-        self.since.is_some_and(|(doubted, ticks)| doubted == term && ticks >= election_ticks)
+        self.since.is_some_and(|(suspected, ticks)| suspected == term && ticks >= election_ticks)
     }
 }

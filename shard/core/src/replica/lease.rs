@@ -75,7 +75,7 @@ impl RaftReplica {
             && (raft.state, raft.term) == (StateRole::Leader, term)
             && self.lease.transfer_term != term
             && self.damage.is_none()
-            && !self.stands_still()
+            && !self.is_frozen()
             && raft.raft_log.match_term(self.applied, term);
         let (commit, applied) = (raft.raft_log.committed, self.applied);
         is_valid.then_some(Lease { term, expires_ms, commit, applied })

@@ -100,7 +100,7 @@ impl RaftReplica {
     /// Replaces the replica table.
     pub(super) fn set_table(&mut self, table: BTreeMap<u64, NodeId>) {
         self.table = table;
-        self.introductions.forget();
+        self.leader_verification.forget();
         self.unknown_peers.retain(|id, _| !self.table.contains_key(id));
     }
 

@@ -106,6 +106,11 @@ pub(super) struct Offers {
 }
 
 impl Offers {
+    /// True if there are no offers, repairs or files to release.
+    pub(super) fn is_idle(&self) -> bool {
+        self.offers.is_empty() && self.repairs.is_empty() && self.releases.is_empty()
+    }
+
     /// Records that a member reported a corrupt state.
     pub(super) fn want_repair(&mut self, to: u64, index_min: u64) {
         self.repairs.insert(to, index_min);

@@ -20,7 +20,7 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::RaftReplica;
-use super::introductions::WAKE_REQUEST;
+use super::leader_verification::WAKE_REQUEST;
 use crate::effects::{Effects, RaftMessage};
 use crate::peers::Peers;
 
@@ -95,7 +95,7 @@ impl RaftReplica {
     /// every event.
     pub(crate) fn resume_timers(&mut self, peers: &Peers) {
         let Some(stopped_at) = self.quiescence.stopped_at.take() else { return };
-        self.preference_rest.skip(peers.ticks() - stopped_at);
+        self.transfer_backoff.skip(peers.ticks() - stopped_at);
         if self.raw.raft.state == StateRole::Leader {
             // Members get a whole election timeout to respond before the next quorum check.
             self.raw.raft.election_elapsed = 0;
@@ -206,7 +206,8 @@ impl RaftReplica {
         }
         if mem::take(&mut self.quiescence.is_wake_request_due) && !leads && !self.is_stopping() {
             let leader = self.raw.raft.leader_id;
-            let request = |node| self.word(ReplicaId(leader), node, WAKE_REQUEST.to_vec());
+            let request =
+                |node| self.non_raft_message(ReplicaId(leader), node, WAKE_REQUEST.to_vec());
             effects.messages.extend(self.node_of(leader).map(request));
         }
         let has_changed =
@@ -272,8 +273,8 @@ impl RaftReplica {
         let is_healthy =
             self.damage.is_none() && !self.is_voting_suspended() && self.closing.is_none();
         let has_timers = raft.lead_transferee.is_some()
-            || self.introductions.is_waiting()
-            || self.doubt.is_active();
+            || self.leader_verification.is_waiting()
+            || self.leader_suspicion.is_active();
         self.applied == raft.raft_log.last_index()
             && self.outstanding_io == 0
             && is_healthy

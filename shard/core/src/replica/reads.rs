@@ -23,6 +23,16 @@ pub(super) struct ReadRound {
 }
 
 impl RaftReplica {
+    /// Queues a read for the next ReadIndex request.
+    pub(crate) fn read(&mut self, token: Token, deadline_ms: u64) {
+        self.reads.push(WaitingRead { token, deadline_ms });
+    }
+
+    /// True if a read waits for a ReadIndex request, for its response, or for the state machine.
+    pub(super) fn has_reads(&self) -> bool {
+        !self.reads.is_empty() || self.round.is_some() || !self.confirmed.is_empty()
+    }
+
     pub(super) fn start_read_round(&mut self, now: Now, effects: &mut Effects) {
         if self.is_machine_stopped() {
             return self.refuse_reads(effects);

@@ -278,8 +278,16 @@ impl RaftReplica {
         !failed.is_empty() || !overlooked.is_empty()
     }
 
+    /// True while a member needs a snapshot or catches up after one, or files of one are still to be released.
+    pub(super) fn has_offers(&self) -> bool {
+        !self.raw.store().offers.borrow().is_idle()
+    }
+
     /// Requests the files of snapshots that raft wanted to send, and releases those not needed.
     pub(super) fn request_snapshots(&mut self, effects: &mut Effects) {
+        if !self.has_offers() {
+            return;
+        }
         let mut offers = self.raw.store().offers.borrow_mut();
         if self.raw.raft.state != StateRole::Leader {
             offers.clear();

@@ -10,14 +10,15 @@ use raft::{Config, RawNode, StateRole};
 
 use super::RaftReplica;
 use super::election::split_mix;
-use super::intake::Pace;
-use super::introductions::LeaderVerification;
 use super::leader_suspicion::LeaderSuspicion;
+use super::leader_verification::LeaderVerification;
 use super::lease::LeaseState;
+use super::log_cache::LogCache;
 use super::members::ConfDurability;
-use super::preference_rest::TransferBackoff;
 use super::quiescence::Quiescence;
-use super::storage::{LogCache, LogStorage, to_raft_conf_state};
+use super::storage::{LogStorage, to_raft_conf_state};
+use super::throttle::Throttle;
+use super::transfer_backoff::TransferBackoff;
 use super::truncation::{LogSample, truncation_batch};
 use crate::core_config::CoreConfig;
 use crate::effects::{HardState, ReplicaBoot, Role};
@@ -37,10 +38,7 @@ fn first_random(seed: u64, shard: ShardId, replica_id: ReplicaId) -> u64 {
 
 /// Every limit and safeguard is set: the library's defaults have none (trap 1), and bytes in flight are bounded only by
 /// messages times their size (trap 22).
-fn raft_config(shard: ShardId, replica_id: ReplicaId,
-    applied: u64,
-    config: &CoreConfig,
-) -> Config {
+fn raft_config(shard: ShardId, replica_id: ReplicaId, applied: u64, config: &CoreConfig) -> Config {
     Config {
         id: replica_id.0,
         applied,
@@ -77,7 +75,9 @@ impl RaftReplica {
             boot.truncated,
             boot.term_runs,
             boot.applied,
-            boot.entries, boot.log_bytes, config.cache_bytes_per_shard,
+            boot.entries,
+            boot.log_bytes,
+            config.cache_bytes_per_shard,
         );
         assert_eq!(cache.last_index(), boot.last_index, "the boot record holds the whole tail");
         let storage = LogStorage {
@@ -96,17 +96,17 @@ impl RaftReplica {
             table: replicas.iter().map(|one| (one.replica_id.0, one.node)).collect(),
             members_epoch: boot.conf_state.epoch,
             unknown_peers: BTreeMap::new(),
-            introductions: LeaderVerification::default(),
-            doubt: LeaderSuspicion::default(),
+            leader_verification: LeaderVerification::default(),
+            leader_suspicion: LeaderSuspicion::default(),
             raw,
             config: config.clone(),
             random: first_random(config.seed, shard, replica_id),
             election_timeout: 0,
             // Matches no real state, so that the first check generates a timeout.
-            drawn_for: (0, StateRole::Leader, raft::INVALID_ID),
+            timeout_chosen_for: (0, StateRole::Leader, raft::INVALID_ID),
             preferred_leader: None,
             is_ineligible: false,
-            preference_rest: TransferBackoff::default(),
+            transfer_backoff: TransferBackoff::default(),
             quiescence: Quiescence::default(),
             queue: VecDeque::new(),
             pending: VecDeque::new(),
@@ -133,7 +133,7 @@ impl RaftReplica {
             heard_commit: None,
             ticks_since_truncation: 0,
             truncation_batch: truncation_batch(config),
-            pace: Pace::Free,
+            throttle: Throttle::Unlimited,
             is_log_sample_due: false,
             log_sample: LogSample::at_start(boot.applied),
             is_status_due: false,

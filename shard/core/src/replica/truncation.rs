@@ -22,7 +22,7 @@ const DELETED_PER_BATCH_MAX: u64 = 4096;
 /// While a snapshot is in progress, a log may grow by the snapshot's own size plus this many times its limit in bytes.
 const RESERVE_FACTOR: u64 = 4;
 /// Ticks after which even a single entry is deleted.
-pub(super) const AGE_TICKS: u32 = 600;
+const AGE_TICKS: u32 = 600;
 
 /// The log at the last truncation check.
 #[derive(Clone, Copy, Default, Debug)]
@@ -66,8 +66,7 @@ impl RaftReplica {
 
     /// Truncates the beginning of a long or old log if it is worthwhile.
     pub(super) fn truncate(&mut self, effects: &mut Effects) {
-        assert!(self.damage.is_none(), "the log of a corrupt replica is needed for its repair");
-        if !self.is_log_sample_due && !self.has_log_grown() {
+        if !self.is_log_long() || (!self.is_log_sample_due && !self.has_log_grown()) {
             return;
         }
         let cache = &self.raw.store().cache;
@@ -99,6 +98,19 @@ impl RaftReplica {
             true => self.ticks_since_truncation = 0,
             false => self.is_log_sample_due = true,
         }
+    }
+
+    /// True if the log may be worth truncating: enough of it is applied, or it is large or old.
+    fn is_log_long(&self) -> bool {
+        // The snapshot that replaces a corrupt state will resume from somewhere in the current log.
+        if self.is_frozen() || self.damage.is_some() {
+            return false;
+        }
+        let cache = &self.raw.store().cache;
+        let applied = self.applied - (cache.first_index() - 1);
+        let (batch_entries, batch_bytes) = self.truncation_batch;
+        let is_old = self.ticks_since_truncation >= AGE_TICKS && applied > 0;
+        is_old || applied >= batch_entries || cache.log_bytes() >= batch_bytes
     }
 
     /// Whether the log or the applied index has grown enough to check again before the next tick: entries that a leader

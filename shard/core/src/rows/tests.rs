@@ -2,7 +2,7 @@
 
 use ledger_proof::TreeAnchor;
 use ledger_proof::encoding::DecodeError;
-use ledger_types::{Digest, NodeId, OwnerEpoch, ReplicaId, ShardId, TxId, VaultRef};
+use ledger_types::{Digest, NodeId, OwnerEpoch, ReplicaId, ShardId, TxId};
 use proptest::prelude::*;
 
 use super::*;

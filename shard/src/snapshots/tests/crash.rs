@@ -4,7 +4,7 @@ use ledger_shard_core::rows::vault_row_key;
 use ledger_shard_core::view::StateView;
 
 use super::super::files::file_path;
-use super::super::install::{marked_shards, run};
+use super::super::install::{finish_one, marked_shards, markers, run};
 use super::*;
 
 /// How far the installation got.
@@ -159,7 +159,9 @@ fn leftover_install_files_are_removed_at_startup() {
         let store = open_store(directory.path());
         let snapshots = SnapshotStore::open(
             directory.path(),
-            CLUSTER, all.node.metrics.clone(), Arc::default(),
+            CLUSTER,
+            all.node.metrics.clone(),
+            Arc::default(),
         );
         let snapshots = snapshots.unwrap();
         snapshots.remove_outdated(&store).unwrap();
@@ -182,6 +184,10 @@ fn corrupt_snapshot_files_block_only_their_shard() {
         let store = open_store(directory.path());
         boot::load(&store, RECEIVER.node).unwrap();
         assert_eq!(marked_shards(&store).unwrap(), [SHARD], "{what}");
+        // Startup only logs the error, so repeat its attempt.
+        let (shard, marker) = markers(&store).unwrap().remove(0);
+        let error = finish_one(&store, shard, marker.unwrap()).unwrap_err().to_string();
+        assert!(error.contains(what), "expected {what:?} in {error:?}");
     };
     let path = file_path(&staged, last);
     let whole = fs::read(&path).unwrap();

@@ -9,7 +9,7 @@ use super::super::workers::{WorkerParts, Workers};
 use super::destruction::{ENDED, assert_destroyed};
 use super::*;
 use crate::Fatal;
-use crate::damage::CorruptReplicas;
+use crate::corruption::CorruptReplicas;
 use crate::ingress::{Event, ExclusiveJob};
 
 const PATIENCE: Duration = Duration::from_secs(60);

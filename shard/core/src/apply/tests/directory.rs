@@ -5,7 +5,8 @@ use ledger_types::{Dedup, Digest, Operation, OwnerEpoch, ShardId, StateKey, Vaul
 
 use super::harness::{delete, entry, set};
 use crate::apply::block::BlockBuilder;
-use crate::apply::vault_state::{LoadedVault, VaultBatch};
+use crate::apply::loaded_vault::LoadedVault;
+use crate::apply::vault_batch::VaultBatch;
 use crate::apply::{Applier, ApplyOutput, CommandResult, genesis_rows};
 use crate::command::CommandKind;
 use crate::command::system::script::parse_command;

@@ -122,10 +122,7 @@ fn found(change: impl FnOnce(&mut Vec<RawBlock>)) -> (u64, Option<u32>, Option<u
     (*height, *transaction, *operation, kind.name())
 }
 
-fn change(
-    chain: &mut [RawBlock], height: usize, place: usize,
-    by: impl FnOnce(&mut Transaction),
-) {
+fn change(chain: &mut [RawBlock], height: usize, place: usize, by: impl FnOnce(&mut Transaction)) {
     let bytes = &mut chain[height].transactions[place];
     let mut transaction = Transaction::decode(bytes).unwrap();
     by(&mut transaction);
@@ -141,7 +138,9 @@ fn operation(transaction: &mut Transaction, place: usize) -> (&mut Operation, &m
 
 #[test]
 fn replay_detects_forged_transactions() {
-    let other = |chain: &mut Vec<RawBlock>, (height, place), by: fn(&mut Transaction)| change(chain, height, place, by);
+    let other = |chain: &mut Vec<RawBlock>, (height, place), by: fn(&mut Transaction)| {
+        change(chain, height, place, by)
+    };
     let outcome = found(|chain| other(chain, (1, 1), |it| *operation(it, 1).1 = Outcome::Created));
     assert_eq!(outcome, (1, Some(1), Some(1), "outcome"));
     let value = found(|chain| {

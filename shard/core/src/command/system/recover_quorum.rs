@@ -273,14 +273,14 @@ impl MetadataCommand for ReopenVaults {
             }
         }
         for entity in lost {
-            begin_anew(&entity, log_epoch, draft);
+            restart_log(&entity, log_epoch, draft);
         }
         done
     }
 }
 
 /// Resets a vault so that its shard creates a new genesis block.
-fn begin_anew(entity: &VaultEntity, log_epoch: u64, draft: &mut Draft<'_>) {
+fn restart_log(entity: &VaultEntity, log_epoch: u64, draft: &mut Draft<'_>) {
     let VaultEntity { vault, shard, owner_epoch, .. } = *entity;
     let state = VaultState::Creating;
     draft.put(vault_key(vault), &VaultEntity { state, log_epoch, ..entity.clone() });

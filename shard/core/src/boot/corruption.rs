@@ -37,7 +37,9 @@ pub struct LogStart {
 /// last entry row, if any; `log_bytes` estimates the size of a range of entries. Fails if the corruption is more
 /// extensive, or if the replica has been removed from the shard.
 pub fn load_replica(
-    view: &impl StateView, node: NodeId, shard: ShardId,
+    view: &impl StateView,
+    node: NodeId,
+    shard: ShardId,
     last_entry: Option<u64>,
     log_bytes: impl Fn(u64, u64) -> u64,
 ) -> Result<LoadedReplica, ShardRowsError> {
@@ -93,7 +95,9 @@ impl LostLog {
     /// Computes the restart state of a replica whose log is unreadable. `promise` is the copy of its term in the meta
     /// column family. Returns `None` if its last term or its state is also unknown.
     pub fn new(
-        view: &impl StateView, node: NodeId, shard: ShardId,
+        view: &impl StateView,
+        node: NodeId,
+        shard: ShardId,
         promise: PromiseRow,
     ) -> Option<LostLog> {
         let row = shard_row(view, shard).ok()?;

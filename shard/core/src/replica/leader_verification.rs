@@ -17,10 +17,10 @@ use crate::effects::{Effects, Lane, OutMessage, RaftMessage};
 use crate::refused_message::{MessageFault, RefusedMessage};
 
 /// The first byte of every non-Raft shard message.
-pub(super) const WORD: u8 = 0;
-const QUESTION: &[u8] = &[WORD, 1];
-const ANSWER: &[u8] = &[WORD, 2];
-pub(super) const WAKE_REQUEST: &[u8] = &[WORD, 3];
+pub(super) const NON_RAFT_PREFIX: u8 = 0;
+const LEADER_QUERY: &[u8] = &[NON_RAFT_PREFIX, 1];
+const LEADER_RESPONSE: &[u8] = &[NON_RAFT_PREFIX, 2];
+pub(super) const WAKE_REQUEST: &[u8] = &[NON_RAFT_PREFIX, 3];
 /// Minimum election timeouts after which an unknown leader is accepted, if it led all that time and no member named a
 /// leader.
 const ALONE_TIMEOUTS: usize = 6;
@@ -37,7 +37,7 @@ pub(super) struct LeaderVerification {
     known: BTreeMap<u64, NodeId>,
     /// An unknown leader that no member has named.
     waiting: Option<UnknownLeader>,
-    is_question_due: bool,
+    is_query_due: bool,
 }
 
 struct UnknownLeader {
@@ -54,14 +54,14 @@ impl LeaderVerification {
         if self.known.get(&leader.0) == Some(&leader.1) {
             return true;
         }
-        self.is_question_due = true;
+        self.is_query_due = true;
         match &mut self.waiting {
             Some(waiting) if waiting.leader == leader => {
                 waiting.silent_ticks = 0;
                 let is_alone = waiting.ticks >= ALONE_TIMEOUTS * election_ticks;
                 if is_alone {
                     let (replica_id, node) = leader;
-self.answered(replica_id, node);
+                    self.answered(replica_id, node);
                 }
                 is_alone
             }
@@ -117,17 +117,21 @@ impl RaftReplica {
         if is_heard && ![raft::INVALID_ID, leader.0].contains(&raft.leader_id) {
             return false;
         }
-        self.introductions.admits(leader, self.config.election_ticks)
+        self.leader_verification.admits(leader, self.config.election_ticks)
     }
 
     /// Asks the members for their leader, if that is due.
     pub(super) fn ask_members(&mut self, effects: &mut Effects) {
-        if !std::mem::take(&mut self.introductions.is_question_due) {
+        if !std::mem::take(&mut self.leader_verification.is_query_due) {
             return;
         }
         for (&id, &node) in &self.table {
             if id != self.replica_id.0 {
-                effects.messages.push(self.word(ReplicaId(id), node, QUESTION.to_vec()));
+                effects.messages.push(self.non_raft_message(
+                    ReplicaId(id),
+                    node,
+                    LEADER_QUERY.to_vec(),
+                ));
             }
         }
     }
@@ -142,22 +146,26 @@ impl RaftReplica {
         if message.to != self.replica_id {
             return;
         }
-        let (word, numbers) = message.payload.split_at(message.payload.len().min(2));
+        let (tag, numbers) = message.payload.split_at(message.payload.len().min(2));
         let fault = match self.table.get(&message.from.0) {
             Some(node) if *node != from => Some(MessageFault::Sender),
             // A removed replica keeps sending wake requests until it is destroyed.
-            None if word == WAKE_REQUEST => None,
+            None if tag == WAKE_REQUEST => None,
             None => Some(MessageFault::UnknownPeer),
-            Some(_) => match (word, numbers.as_chunks::<8>()) {
-                (QUESTION, ([], [])) => {
+            Some(_) => match (tag, numbers.as_chunks::<8>()) {
+                (LEADER_QUERY, ([], [])) => {
                     let (leader, node) = self.followed();
-                    let answer = [ANSWER, &leader.to_be_bytes(), &node.0.to_be_bytes()];
-                    effects.messages.push(self.word(message.from, from, answer.concat()));
+                    let answer = [LEADER_RESPONSE, &leader.to_be_bytes(), &node.0.to_be_bytes()];
+                    effects.messages.push(self.non_raft_message(
+                        message.from,
+                        from,
+                        answer.concat(),
+                    ));
                     None
                 }
-                (ANSWER, ([leader, node], [])) => {
+                (LEADER_RESPONSE, ([leader, node], [])) => {
                     let node = NodeId(u64::from_be_bytes(*node));
-                    self.introductions.answered(u64::from_be_bytes(*leader), node);
+                    self.leader_verification.answered(u64::from_be_bytes(*leader), node);
                     None
                 }
                 (WAKE_REQUEST, ([], [])) => {
@@ -182,7 +190,12 @@ impl RaftReplica {
         }
     }
 
-    pub(super) fn word(&self, to: ReplicaId, node: NodeId, payload: Vec<u8>) -> OutMessage {
+    pub(super) fn non_raft_message(
+        &self,
+        to: ReplicaId,
+        node: NodeId,
+        payload: Vec<u8>,
+    ) -> OutMessage {
         let (shard, from) = (self.shard, self.replica_id);
         let message = RaftMessage { shard, from, to, payload, ..RaftMessage::default() };
         OutMessage { node, lane: Lane::Control, message }

@@ -3,13 +3,13 @@
 use ledger_types::{OwnerEpoch, ReplicaId, VaultRef};
 use raft::eraftpb::{ConfChangeSingle, ConfChangeV2, Entry};
 
-use super::super::tests::{replica, report, to_first, with_entries};
 use super::*;
 use crate::command::CommandKind;
 use crate::effects::{CommittedEntries, Effects, Role};
 use crate::entry::{Command, EntryBuilder, LogEntry};
 use crate::peers::Peers;
 use crate::replica::storage::{from_raft_entry, seal};
+use crate::replica::tests::{replica, report, to_first, with_entries};
 
 const SHARD: ShardId = ShardId(1);
 
@@ -81,28 +81,24 @@ fn other_leaders_are_rejected_while_current_leader_is_active() {
     let effects = report(&mut replica, 9, MessageType::MsgHeartbeat, later);
     let asked: Vec<NodeId> = effects.messages.iter().map(|one| one.node).collect();
     assert_eq!((replica.status().term, asked), (7, vec![NodeId(2), NodeId(3)]));
-    let question = effects.messages[0].message.payload.clone();
+    let query = effects.messages[0].message.payload.clone();
     // Replica 3 names replica 9 of node 2, or no leader, or another node.
     for (leader, node, term) in [(0, 0, 7), (9, 3, 7), (9, 2, 8)] {
         let payload = [&[0, 2][..], &u64::to_be_bytes(leader), &u64::to_be_bytes(node)].concat();
-        assert_eq!(word(&mut replica, payload).messages, []);
+        assert_eq!(step_payload(&mut replica, payload).messages, []);
         report(&mut replica, 9, MessageType::MsgHeartbeat, later);
         assert_eq!(replica.status().term, term, "{leader} on {node}");
     }
     // It reports its own leader when asked.
-    let answer = word(&mut replica, question).messages.remove(0);
+    let answer = step_payload(&mut replica, query).messages.remove(0);
     let expected = [&[0, 2][..], &9u64.to_be_bytes(), &2u64.to_be_bytes()].concat();
     assert_eq!((answer.node, answer.message.payload), (NodeId(3), expected));
 }
 
 /// A message of replica 3 that is not a Raft message.
-fn word(replica: &mut RaftReplica, payload: Vec<u8>) -> Effects {
+fn step_payload(replica: &mut RaftReplica, payload: Vec<u8>) -> Effects {
     let mut effects = Effects::default();
-    replica.step(NodeId(3), Now::default(),
-        &to_first(3, payload),
-        &Peers::default(),
-        &mut effects,
-    );
+    replica.step(NodeId(3), Now::default(), &to_first(3, payload), &Peers::default(), &mut effects);
     assert_eq!(effects.refused, []);
     effects
 }
@@ -116,7 +112,7 @@ fn unknown_leader_is_eventually_accepted_if_no_member_names_one() {
         if ticks / 10 % 2 == 0 {
             report(&mut replica, 9, MessageType::MsgHeartbeat, |_| {});
         }
-        word(&mut replica, [&[0, 2][..], &[0; 16]].concat());
+        step_payload(&mut replica, [&[0, 2][..], &[0; 16]].concat());
         replica.tick(0, &Default::default(), &Default::default());
         ticks += 1;
         assert!(ticks < 100, "the unknown leader is locked out permanently");
@@ -127,12 +123,15 @@ fn unknown_leader_is_eventually_accepted_if_no_member_names_one() {
 #[test]
 fn implausibly_high_terms_are_rejected() {
     let year_2026 = Now { wall_ns: 1_797_000_000_000_000_000, ..Now::default() };
-    assert!(counted_max(Now::default()) >= 1 << 32);
-    assert!(counted_max(year_2026) < u64::MAX / 64, "the limit leaves headroom");
+    assert!(term_and_index_max(Now::default()) >= 1 << 32);
+    assert!(term_and_index_max(year_2026) < u64::MAX / 64, "the limit leaves headroom");
     let next_ms = Now { wall_ns: year_2026.wall_ns + 1_000_000, ..year_2026 };
-    assert!(counted_max(next_ms) > counted_max(year_2026) + 10_000, "the limit grows with time");
+    assert!(
+        term_and_index_max(next_ms) > term_and_index_max(year_2026) + 10_000,
+        "the limit grows with time"
+    );
     let mut replica = replica();
-    let max = counted_max(Now::default());
+    let max = term_and_index_max(Now::default());
     for term in [max + 1, u64::MAX / 2, u64::MAX] {
         let effects = report(&mut replica, 2, MessageType::MsgHeartbeat, |m| m.term = term);
         assert_eq!((fault(&effects), replica.status().term), (Some(&MessageFault::Malformed), 5));
@@ -229,31 +228,6 @@ fn leader_with_invalid_entries_is_eventually_ignored() {
         replica.tick(now_ms, &Default::default(), &Default::default());
     }
     assert_eq!((replica.status().role, replica.status().last_index), (Role::Follower, 6));
-}
-
-#[test]
-fn throttle_slows_log_growth_but_never_stops_it() {
-    let room = LogSizeLimits { free: 750 << 20, full: 1000 << 20 };
-    let mut pace = Pace::default().next(room.free - 1, Some(room));
-    assert_eq!(pace, Pace::Free);
-    assert_eq!(pace.next(u64::MAX, None), Pace::Free, "nobody gets a snapshot");
-    // Clients write as much as they may, in entries of 200 kB, for an hour.
-    let (mut log_bytes, mut by_minute) = (room.free, vec![room.free]);
-    for tick in 1..=72_000 {
-        pace = pace.next(log_bytes, Some(room));
-        while pace.has_room() {
-            pace.spend(200_000);
-            log_bytes += 200_000;
-        }
-        if tick % 1_200 == 0 {
-            by_minute.push(log_bytes);
-        }
-    }
-    let grown: Vec<u64> = by_minute.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    assert!(grown[0] > 100 << 20, "the first minute: {}", grown[0]);
-    assert!(grown[4] < 10 << 20, "the fifth: {}", grown[4]);
-    assert!(grown.iter().all(|bytes| *bytes >= 1_000_000), "{grown:?}");
-    assert!(log_bytes < room.full + (100 << 20), "{log_bytes}");
 }
 
 #[test]

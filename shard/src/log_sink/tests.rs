@@ -1,9 +1,8 @@
-//! Tests for the log stage on a real database, and for matching replies to callers.
+//! Tests for the log stage on a real database.
 
-use std::sync::mpsc;
+use std::sync::atomic::AtomicUsize;
 
-use ledger_shard_core::apply::CommandResult;
-use ledger_shard_core::effects::{Refusal, Replica, ReplicaBoot};
+use ledger_shard_core::effects::{Replica, ReplicaBoot};
 use ledger_shard_core::entry::EntryKind;
 use ledger_shard_core::rows::decode_hard_state;
 use ledger_shard_core::view::StateView;
@@ -11,7 +10,7 @@ use ledger_types::ReplicaId;
 use tempfile::TempDir;
 
 use super::*;
-use crate::ingress::{Gauge, Waiter};
+use crate::reads::StoreView;
 use crate::tests::{new_store, open_store};
 
 struct Bench {
@@ -231,64 +230,4 @@ fn fetch_is_bounded_and_stops_at_gaps() {
     assert_eq!(indexes(6, 9, 250), [6, 7]);
     assert_eq!(indexes(5, 9, u64::MAX), [0u64; 0], "nothing where the first is missing");
     assert_eq!(indexes(7, 8, u64::MAX), [7]);
-}
-
-#[test]
-fn replies_are_matched_to_their_callers() {
-    let (sender, receiver) = mpsc::channel();
-    let gauge = Gauge::new(1000);
-    let caller = |shard, index, position| {
-        let sender = sender.clone();
-        let completion = Box::new(move |outcome: Result<AppliedCommand, Refusal>| {
-            let answered = outcome.map(|applied| (applied.shard.0, applied.index));
-            sender.send(((shard, index, position), answered)).unwrap();
-        });
-        let waiting = Waiter::new(completion, Refusal::OutcomeUnknown, gauge.take(1).unwrap());
-        WaitingCommand { shard: ShardId(shard), index, position, waiting }
-    };
-    let committed = |shard, indexes: &[u64]| {
-        let entries = indexes.iter().map(|&index| entry(index, 5, 0)).collect();
-        CommittedEntries { shard: ShardId(shard), entries, members: Vec::new() }
-    };
-    let batch = [committed(2, &[6, 7, 8]), committed(1, &[9])];
-    let replies = [(2, 6, 0), (2, 7, 0), (2, 7, 2), (1, 9, 0)].map(|(shard, index, position)| {
-        let result = CommandResult::UnknownVault;
-        CommandReply { shard: ShardId(shard), index, position, result }
-    });
-    // Entry 6 is another leader's; command 1 of entry 7 and all of entry 8 have no reply.
-    let callers = [(2, 7, 0), (2, 7, 1), (2, 7, 2), (2, 8, 0), (1, 9, 0)];
-    let mut waiting: VecDeque<_> =
-        callers.iter().map(|&(shard, index, position)| caller(shard, index, position)).collect();
-    answer(&batch, replies.to_vec(), &mut waiting);
-    assert!(waiting.is_empty());
-    let unknown = Err(Refusal::OutcomeUnknown);
-    let answers: Vec<_> = receiver.try_iter().collect();
-    let expected = [
-        ((2, 7, 0), Ok((2, 7))),
-        ((2, 7, 1), unknown),
-        ((2, 7, 2), Ok((2, 7))),
-        ((2, 8, 0), unknown),
-        ((1, 9, 0), Ok((1, 9))),
-    ];
-    assert_eq!(answers, expected);
-}
-
-#[test]
-fn apply_threads_run_each_job_once() {
-    for threads in [0, 1, 2, 5] {
-        let (done, ran_on) = (Mutex::new(Vec::new()), Mutex::new(BTreeSet::new()));
-        let barrier = std::sync::Barrier::new(threads.max(1));
-        ApplyThreads(threads).run(9, &|number| {
-            // The first jobs wait for each other, so each of them needs its own thread.
-            if number < threads {
-                barrier.wait();
-            }
-            ran_on.lock().insert(format!("{:?}", thread::current().id()));
-            done.lock().push(number);
-        });
-        let mut done = done.into_inner();
-        done.sort_unstable();
-        assert_eq!(done, (0..9).collect::<Vec<_>>());
-        assert_eq!(ran_on.into_inner().len(), threads.max(1));
-    }
 }

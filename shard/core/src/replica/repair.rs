@@ -79,9 +79,9 @@ impl Damage {
             return false;
         }
         self.ticks_stuck += 1;
-        let patience =
+        let timeout_ticks =
             (TIMEOUTS_STUCK * election_ticks) << self.times_stepped_down.min(DOUBLINGS_MAX);
-        self.ticks_stuck >= patience
+        self.ticks_stuck >= timeout_ticks
     }
 }
 
@@ -102,7 +102,7 @@ impl RaftReplica {
         };
         self.damage = Some(Damage::new(machine, wanted));
         if is_stopped {
-            self.pass_over();
+            self.skip_committed();
         }
         self.is_status_due = true;
         self.keep_election_timeout();
@@ -128,7 +128,7 @@ impl RaftReplica {
 
     /// Marks committed entries that the state machine does not get as applied in raft and the cache: the new state will
     /// include them, or they are read from the log again.
-    pub(super) fn pass_over(&mut self) {
+    pub(super) fn skip_committed(&mut self) {
         assert!(
             self.is_machine_stopped(),
             "entries are skipped only while the state machine is stopped"
@@ -228,11 +228,11 @@ impl RaftReplica {
     pub(super) fn step_down_if_stuck(&mut self, full_nodes: &BTreeSet<NodeId>) -> bool {
         // Right after raft-rs resets its activity flags, there are none.
         let healthy = self.best_voter(false, full_nodes);
-        let sick = self.best_voter(true, &BTreeSet::new());
-        let (Some((healthy, _)), Some((sick, _))) = (healthy, sick) else { return false };
+        let corrupt = self.best_voter(true, &BTreeSet::new());
+        let (Some((healthy, _)), Some((corrupt, _))) = (healthy, corrupt) else { return false };
         let (term, election_ticks) = (self.raw.raft.term, self.config.election_ticks);
         let Some(damage) = &mut self.damage else { return false };
-        if sick <= healthy {
+        if corrupt <= healthy {
             // The healthy voter can lead, and leadership is transferred to it instead.
             damage.ticks_stuck = 0;
             return false;

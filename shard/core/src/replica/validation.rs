@@ -1,51 +1,33 @@
-//! Replica input: validation of peer messages, and batching and throttling of proposals.
+//! Validation of peer messages.
 //!
 //! Before raft-rs sees a message, this module checks that the sender is who it claims to be, that the message is one
 //! that replicas send, and that its entries are intact and decodable. raft-rs trusts all of this, and panics on some
 //! violations.
-//!
-//! Queued commands are batched into entries without being interpreted. Only a leader proposes: raft-rs would silently
-//! forward the proposal to the leader, and the request would never get a response (trap 15).
-//!
-//! While a member receives a snapshot, writes are throttled: the closer the log gets to its limit, the longer they
-//! wait. So the snapshot is still usable when it is installed, however fast clients write. Throttling never stops
-//! writes completely, and does not apply for a member that makes no progress.
 
 use ledger_proof::encoding::DecodeError;
 use ledger_types::{NodeId, ShardId};
-use raft::StateRole;
 use raft::eraftpb::{self, EntryType, Message, MessageType};
 use raft_prost::Message as _;
 
+use super::RaftReplica;
 use super::members::is_change;
-use super::offers::LogSizeLimits;
-use super::storage::{checksum_context, checksum_of, kind_of};
-use super::{PendingEntry, RaftReplica};
-use crate::command::{check_entry_data, is_too_new};
-use crate::effects::{Effects, Now, RaftMessage, Refusal, Reply, Token};
-use crate::entry::{CHECKSUM_DIFFERS, EntryBuilder, EntryKind, entry_checksum};
+use super::storage::{checksum_of, kind_of};
+use crate::command::check_entry_data;
+use crate::effects::{Now, RaftMessage};
+use crate::entry::{CHECKSUM_DIFFERS, EntryKind, entry_checksum};
 use crate::refused_message::MessageFault;
 
 /// Maximum rate of terms and entries of a shard per millisecond, as a power of two.
-const COUNTED_PER_MS_LOG2: u32 = 16;
+const GROWTH_PER_MS_LOG2: u32 = 16;
 /// Numbers up to this are always accepted, however early the clock.
-const COUNTED_MIN: u64 = 1 << 32;
-/// Under full load, the log would fill its remaining capacity in this many ticks, so it slows down as it fills.
-const TICKS_TO_FILL: u64 = 1_200;
-/// Bytes by which the log may always grow per tick.
-const BYTES_PER_TICK_MIN: u64 = 1024;
-/// Burst size: unused bytes accumulate for at most this many ticks.
-const TICKS_SAVED: u64 = 20;
-/// Bytes of queued requests at which further ones are rejected, to leave memory for other shards. A single request may
-/// be larger, and must still be able to queue.
-const WAITING_BYTES_MAX: usize = 1 << 20;
+const ALWAYS_ACCEPTED_MAX: u64 = 1 << 32;
 
 /// The highest term or index accepted now: no shard can have counted further since 1970. Raft continues from the
 /// numbers it receives, so one near `u64::MAX` would overflow and break the shard. A fixed limit would only delay that.
 /// This one grows faster than any shard counts, and is the same on all replicas up to clock skew.
-fn counted_max(now: Now) -> u64 {
+fn term_and_index_max(now: Now) -> u64 {
     let clock_ms = now.wall_ns / 1_000_000;
-    (clock_ms << COUNTED_PER_MS_LOG2).max(COUNTED_MIN)
+    (clock_ms << GROWTH_PER_MS_LOG2).max(ALWAYS_ACCEPTED_MAX)
 }
 
 /// True if a Raft message contains entries or a snapshot, which a node with a full disk cannot accept.
@@ -72,7 +54,9 @@ impl RaftReplica {
     /// Decodes and validates a message. `None` means that it is dropped without an error: it is stale, or addressed to
     /// an earlier replica ID.
     pub(super) fn admit(
-        &mut self, from: NodeId, now: Now,
+        &mut self,
+        from: NodeId,
+        now: Now,
         message: &RaftMessage,
     ) -> Result<Option<Message>, MessageFault> {
         let decoded = Message::decode(message.payload.as_slice());
@@ -87,7 +71,7 @@ impl RaftReplica {
             return Ok(None);
         }
         let from_them = message.from.0 == decoded.from && decoded.from != self.replica_id.0;
-        if !from_them || !is_accepted(kind) || !is_well_formed(&decoded, counted_max(now)) {
+        if !from_them || !is_accepted(kind) || !is_well_formed(&decoded, term_and_index_max(now)) {
             return Err(MessageFault::Malformed);
         }
         // Raft itself accepts any sender and any receiver (trap 23).
@@ -118,7 +102,9 @@ impl RaftReplica {
             return Ok(None);
         }
         let leads = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat);
-        if leads && self.doubt.ignores_leader_of(decoded.term, self.config.election_ticks) {
+        if leads
+            && self.leader_suspicion.ignores_leader_of(decoded.term, self.config.election_ticks)
+        {
             return Ok(None);
         }
         // A message of an earlier term only gets a response; its entries are not appended.
@@ -131,12 +117,12 @@ impl RaftReplica {
     fn check_entries(&mut self, append: &Message) -> Result<(), MessageFault> {
         for entry in &append.entries {
             if let Err(source) = check_entry(self.shard, entry, self.config.known_level) {
-                self.doubt.begin(append.term);
+                self.leader_suspicion.begin(append.term);
                 return Err(MessageFault::Entry { index: entry.index, source });
             }
         }
         if !append.entries.is_empty() {
-            self.doubt.end();
+            self.leader_suspicion.end();
         }
         Ok(())
     }
@@ -176,15 +162,15 @@ fn is_accepted(kind: MessageType) -> bool {
     )
 }
 
-/// Checks the assumptions about a message that raft-rs would panic on. `counted_max` limits terms and indexes.
-fn is_well_formed(message: &Message, counted_max: u64) -> bool {
+/// Checks the assumptions about a message that raft-rs would panic on. `term_and_index_max` limits terms and indexes.
+fn is_well_formed(message: &Message, term_and_index_max: u64) -> bool {
     let snapshot = message.get_snapshot().get_metadata();
     let terms = [message.term, message.log_term, message.commit_term, snapshot.term];
     let places = [message.index, message.commit, message.reject_hint, message.request_snapshot];
     let mut counted = terms.iter().chain(&places).chain([&snapshot.index]);
     // The getter would panic on an unknown type (trap 24).
     let is_known = |entry: &eraftpb::Entry| EntryType::from_i32(entry.entry_type).is_some();
-    if counted.any(|&number| number > counted_max) || !message.entries.iter().all(is_known) {
+    if counted.any(|&number| number > term_and_index_max) || !message.entries.iter().all(is_known) {
         return false;
     }
     match message.get_msg_type() {
@@ -194,7 +180,7 @@ fn is_well_formed(message: &Message, counted_max: u64) -> bool {
         // Raft treats an index beyond its log as one of term 0, and would accept the message (trap 25).
         MessageType::MsgAppend => {
             let is_placed = (message.log_term == 0) == (message.index == 0);
-            message.term != 0 && is_placed && follow_each_other(message)
+            message.term != 0 && is_placed && are_entries_consecutive(message)
         }
         MessageType::MsgSnapshot => message.term != 0 && snapshot.term <= message.term,
         _ => message.term != 0,
@@ -203,7 +189,7 @@ fn is_well_formed(message: &Message, counted_max: u64) -> bool {
 
 /// Whether the entries of an append are consecutive from its index, with terms that never decrease nor exceed the
 /// sender's. A replica could not start from a log that violates this.
-fn follow_each_other(message: &Message) -> bool {
+fn are_entries_consecutive(message: &Message) -> bool {
     let mut indexes = message.entries.iter().zip(message.index + 1..);
     let terms = message.entries.iter().map(|entry| entry.term);
     let terms = std::iter::once(message.log_term).chain(terms).chain([message.term]);
@@ -229,163 +215,6 @@ fn check_entry(
         EntryKind::ConfChangeV2 if is_change(&entry.data) => Ok(()),
         EntryKind::ConfChangeV2 => Err(DecodeError::Invalid { field, rule: "is not supported" }),
         EntryKind::ConfChange => Err(DecodeError::Invalid { field, rule: "uses the V1 format" }),
-    }
-}
-
-/// Write throttle: a token bucket for how much the log may grow.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Pace {
-    /// Not throttled.
-    #[default]
-    Free,
-    /// The log may grow by this many bytes until the next tick. Negative if a large entry overdrew the budget.
-    Braked { bytes: i64 },
-}
-
-impl Pace {
-    /// The pace of the next tick, for a log of this size.
-    pub(super) fn next(self, log_bytes: u64, room: Option<LogSizeLimits>) -> Pace {
-        let Some(room) = room.filter(|room| log_bytes >= room.free) else { return Pace::Free };
-        let share = room.full.saturating_sub(log_bytes) / TICKS_TO_FILL;
-        let share = share.clamp(BYTES_PER_TICK_MIN, 1 << 40) as i64;
-        let left = match self {
-            Pace::Free => 0,
-            Pace::Braked { bytes } => bytes,
-        };
-        Pace::Braked { bytes: (left + share).min(share * TICKS_SAVED as i64) }
-    }
-
-    /// True if another entry may be started now.
-    pub(super) fn has_room(self) -> bool {
-        match self {
-            Pace::Free => true,
-            Pace::Braked { bytes } => bytes > 0,
-        }
-    }
-
-    /// An entry of this size was appended.
-    pub(super) fn spend(&mut self, entry_bytes: usize) {
-        if let Pace::Braked { bytes } = self {
-            *bytes -= entry_bytes as i64;
-        }
-    }
-}
-
-/// A request waiting to be put into an entry.
-pub(super) struct Proposal {
-    pub(super) token: Token,
-    pub(super) command: Vec<u8>,
-    pub(super) deadline_ms: u64,
-}
-
-impl RaftReplica {
-    /// Entries are proposed under this feature level from now on.
-    pub(crate) fn set_feature_level(&mut self, level: u16) {
-        self.config.feature_level = level;
-    }
-
-    /// Puts queued commands into entries, unless a disk write of this shard is pending: a batch therefore collects
-    /// commands exactly as long as a sync takes.
-    pub(super) fn batch_proposals(&mut self, now: Now, effects: &mut Effects) {
-        if self.queue.is_empty() {
-            return;
-        }
-        if self.raw.raft.state != StateRole::Leader || self.is_machine_stopped() {
-            // raft-rs would silently forward it to the leader, and the request would get no response (trap 15).
-            let refusal = Refusal::NotLeader(self.other_leader());
-            let refused = self.queue.drain(..);
-            effects.replies.extend(refused.map(|one| Reply { token: one.token, refusal }));
-            return;
-        }
-        if self.unpersisted.iter().any(|ready| ready.has_entries) {
-            return;
-        }
-        if self.raw.raft.lead_transferee.is_some() {
-            // raft-rs drops proposals during a leadership transfer, so keep them queued until it succeeds or is
-            // aborted.
-            return self.shed_queued_proposals(now, effects);
-        }
-        while !self.queue.is_empty() {
-            if !self.pace.has_room() {
-                return self.shed_queued_proposals(now, effects);
-            }
-            let mut builder = EntryBuilder::new(self.replica_id, now.wall_ns)
-                .under(self.config.feature_level, now.is_agreed)
-                .guessed(now.is_guess);
-            let mut tokens = Vec::new();
-            while let Some(next) = self.queue.front() {
-                if !builder.has_room(next.command.len(), self.config.max_entry_bytes) {
-                    break;
-                }
-                let next = self.queue.pop_front().expect("just seen");
-                let is_late = next.deadline_ms <= now.monotonic_ms;
-                if is_late || is_too_new(&next.command, self.config.feature_level) {
-                    let refusal =
-                        if is_late { Refusal::Expired } else { Refusal::FeatureLevelTooLow };
-                    effects.replies.push(Reply { token: next.token, refusal });
-                    continue;
-                }
-                let place = builder.push(&next.command);
-                assert_eq!(
-                    place as usize,
-                    tokens.len(),
-                    "each token must match its command's position"
-                );
-                tokens.push(next.token);
-            }
-            if !tokens.is_empty() {
-                self.propose_entry(builder.finish(), tokens, effects);
-            }
-        }
-    }
-
-    fn propose_entry(&mut self, data: Vec<u8>, tokens: Vec<Token>, effects: &mut Effects) {
-        assert_eq!(self.raw.raft.state, StateRole::Leader, "only a leader proposes (trap 15)");
-        let before = self.raw.raft.raft_log.last_index();
-        self.pace.spend(data.len());
-        let context = checksum_context(self.shard, before + 1, self.raw.raft.term, EntryKind::Normal, &data);
-        if self.raw.propose(context, data).is_err() {
-            // Too much is uncommitted (trap 16). Nothing was appended.
-            assert_eq!(
-                before,
-                self.raw.raft.raft_log.last_index(),
-                "a rejected proposal must not be in the log"
-            );
-            let refused = tokens.into_iter();
-            effects.replies.extend(refused.map(|token| Reply { token, refusal: Refusal::Busy }));
-            return;
-        }
-        let index = self.raw.raft.raft_log.last_index();
-        assert_eq!(index, before + 1, "a proposal is one entry");
-        self.pending.push_back(PendingEntry { index, term: self.raw.raft.term, tokens });
-    }
-
-    /// One tick of the throttling.
-    pub(super) fn tick_pace(&mut self) {
-        let store = self.raw.store();
-        let offers = store.offers.borrow();
-        let room = match self.raw.raft.state {
-            StateRole::Leader => offers.room(self.log_reserve()),
-            _ => None,
-        };
-        self.pace = self.pace.next(store.cache.log_bytes(), room);
-    }
-
-    /// Rejects queued requests that are past their deadline, and the newest ones if the queue is too large.
-    pub(super) fn shed_queued_proposals(&mut self, now: Now, effects: &mut Effects) {
-        let mut bytes = 0;
-        self.queue.retain(|one| {
-            let refusal = match one.deadline_ms <= now.monotonic_ms {
-                true => Refusal::Expired,
-                false if bytes >= WAITING_BYTES_MAX => Refusal::Busy,
-                false => {
-                    bytes += one.command.len();
-                    return true;
-                }
-            };
-            effects.replies.push(Reply { token: one.token, refusal });
-            false
-        });
     }
 }
 
