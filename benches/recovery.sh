@@ -31,7 +31,7 @@ peak_mib() { awk '/VmHWM/ { printf "%d", $2 / 1024 }' "/proc/${pids[$1]}/status"
 away() {
     local seconds="${1:-150}" rate=1500
     for cap in 100000 2000; do
-        extra=(LEDGER_RAFT_LOG_ENTRIES_MAX="$cap")
+        extra=(LEDGER_RAFT_LOG_MAX_ENTRIES="$cap")
         start_all
         load --rate "$rate" --clients 32 --duration 5s >/dev/null
         echo "cap $cap entries: all nodes     $(load --rate "$rate" --clients 32 --duration 20s | p99)"
@@ -76,7 +76,7 @@ large() {
 
 log() {
     local seconds="${1:-3600}" begin minute=0
-    extra=(LEDGER_RAFT_LOG_BYTES_MAX=4194304)
+    extra=(LEDGER_RAFT_LOG_MAX_SIZE=4MiB)
     start_all
     load --rate 600 --clients 16 --value-bytes 64 --duration "${seconds}s" >"$work/load" &
     local loading=$!

@@ -133,7 +133,7 @@ fn serve(arguments: &ArgMatches) -> Result<(), Box<dyn std::error::Error>> {
 
 fn print_config(arguments: &ArgMatches) -> Result<(), Box<dyn std::error::Error>> {
     let raw = gather(arguments)?;
-    validate(&raw)?;
+    let config = validate(&raw)?;
     for unknown in raw.warnings() {
         stdio::complain(format_args!("ledger: {unknown}"));
     }
@@ -142,7 +142,7 @@ fn print_config(arguments: &ArgMatches) -> Result<(), Box<dyn std::error::Error>
         let rows: Vec<serde_json::Value> = SETTINGS
             .iter()
             .map(|setting| {
-                let (value, origin) = raw.get(setting.flag);
+                let (value, origin) = (config.effective_value(setting), raw.get(setting.flag).1);
                 serde_json::json!({
                     "env": setting.env, "flag": setting.flag, "default": setting.default.value(),
                     "value": value, "origin": origin.to_string(), "doc": setting.doc,
@@ -153,7 +153,7 @@ fn print_config(arguments: &ArgMatches) -> Result<(), Box<dyn std::error::Error>
         return Ok(());
     }
     for setting in SETTINGS {
-        let (value, origin) = raw.get(setting.flag);
+        let (value, origin) = (config.effective_value(setting), raw.get(setting.flag).1);
         let origin =
             if arguments.get_flag("origin") { format!("  # {origin}") } else { String::new() };
         stdio::line(&[format!("{}={value}{origin}", setting.env)]);

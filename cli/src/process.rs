@@ -118,7 +118,7 @@ pub fn plan(binary: &Path, root: &Path, nodes: usize) -> Result<Vec<ServerSpec>,
         peers: peers.clone(),
         founders: nodes,
         // All nodes share the user's disk, so keep the reserve small.
-        environment: vec![("LEDGER_DISK_RESERVE_BYTES".to_owned(), "1048576".to_owned())],
+        environment: vec![("LEDGER_DISK_RESERVE".to_owned(), "1MiB".to_owned())],
         log_file: root.join(format!("node-{number}.log")),
     };
     Ok((0..nodes).map(spec).collect())

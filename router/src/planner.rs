@@ -65,7 +65,7 @@ pub struct PlannerSettings {
     pub threshold: Threshold,
     /// The cluster's feature level. Nodes that do not support it get no replicas or leaders.
     pub feature_level: u32,
-    /// How long a node must be unresponsive, or a replica stuck, before it is replaced: `LEDGER_NODE_LOST_S`.
+    /// How long a node must be unresponsive, or a replica stuck, before it is replaced: `LEDGER_NODE_LOST_TIMEOUT`.
     pub node_lost_after: Duration,
     /// Nodes that an operator has declared lost. They are replaced after the same timeout, however many there are.
     pub confirmed_lost: BTreeSet<NodeId>,

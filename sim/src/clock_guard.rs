@@ -11,7 +11,7 @@ use ledger_shard_core::leadership_transfers::LeadershipTransfers;
 use crate::resize::VOTERS_MIN;
 use crate::world::World;
 
-/// The production default of `LEDGER_CLOCK_SKEW_MAX_MS`.
+/// The production default of `LEDGER_MAX_CLOCK_SKEW`.
 const SKEW_MAX_NS: u64 = 500_000_000;
 /// Interval between checks, as in production.
 const CHECK_MS: u64 = 250;

@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use super::Machine;
+use super::machine::Machine;
 
 /// Default port of the gRPC listener.
 const DEFAULT_PORT: u16 = 50_051;

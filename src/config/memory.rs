@@ -43,12 +43,17 @@ fn unreserved_bytes(memory_bytes: u64) -> u64 {
 }
 
 fn addressable(bytes: u64) -> usize {
-    usize::try_from(bytes).unwrap_or(usize::MAX)
+    usize::try_from(whole_mebibytes(bytes)).unwrap_or(usize::MAX)
+}
+
+/// Rounds down, so that `config print` can show a default both exactly and legibly.
+fn whole_mebibytes(bytes: u64) -> u64 {
+    bytes / MIB * MIB
 }
 
 /// Default memory for client requests in bytes, on a machine with this much memory.
 pub(super) fn default_request_bytes(memory_bytes: u64) -> u64 {
-    (memory_bytes / REQUESTS_PART).max(REQUESTS_MIN)
+    whole_mebibytes(memory_bytes / REQUESTS_PART).max(REQUESTS_MIN)
 }
 
 fn read(path: impl AsRef<Path>) -> Option<String> {

@@ -2,15 +2,11 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use ledger_client::files::reject_url;
 use ledger_proof::Threshold;
 use ledger_shard::DriverMode;
 use ledger_types::check_name;
-
-/// Maximum retention period of a deleted vault's data, in seconds: a hundred years.
-const RETENTION_SECONDS_MAX: u64 = 3_155_760_000;
 
 /// Parses an integer in `min..=max`.
 pub(super) fn number<T: TryFrom<u64>>(text: &str, min: u64, max: u64) -> Result<T, String> {
@@ -18,11 +14,6 @@ pub(super) fn number<T: TryFrom<u64>>(text: &str, min: u64, max: u64) -> Result<
     number
         .and_then(|number| T::try_from(number).ok())
         .ok_or_else(|| format!("expected a whole number from {min} to {max}"))
-}
-
-/// Parses a memory size in bytes, from 1 MiB to 1 TiB.
-pub(super) fn bytes<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
-    number(text, 1 << 20, 1 << 40)
 }
 
 /// Parses `text`, or returns `default` if it is empty.
@@ -42,6 +33,27 @@ pub(super) fn optional<T>(
     or_default(text, None, |text| parse(text).map(Some))
 }
 
+/// Parses `text`, or returns `None` if it is `word`, such as `off`. Every error mentions the word.
+pub(super) fn or_word<T>(
+    text: &str,
+    word: &str,
+    parse: impl FnOnce(&str) -> Result<T, String>,
+) -> Result<Option<T>, String> {
+    if text == word {
+        return Ok(None);
+    }
+    parse(text).map(Some).map_err(|expected| format!("{expected}, or `{word}`"))
+}
+
+/// Like [`or_word`], for a component that takes zero to mean `word`. `parse` must reject zero.
+pub(super) fn word_as_zero<T: Default>(
+    text: &str,
+    word: &str,
+    parse: impl FnOnce(&str) -> Result<T, String>,
+) -> Result<T, String> {
+    or_word(text, word, parse).map(Option::unwrap_or_default)
+}
+
 /// Parses a thread count. The default is at least 1.
 pub(super) fn threads(text: &str, default: usize) -> Result<usize, String> {
     or_default(text, default.max(1), |text| number(text, 1, 1024))
@@ -55,35 +67,24 @@ pub(super) fn checked_name(flag: &'static str, text: &str) -> Result<String, Str
 
 /// Parses the cosignature threshold of a new cluster. Fails if some voter set could not meet it: all initial members
 /// vote in the metadata shard, but a data shard has only `replicas` voters.
-pub(super) fn note_threshold(
+pub(super) fn signature_threshold(
     text: &str,
-    founders: usize,
+    members: usize,
     replicas: u32,
 ) -> Result<Threshold, String> {
-    let (founders, replicas) = (founders as u64, u64::from(replicas));
+    let (members, replicas) = (members as u64, u64::from(replicas));
     let fixed = |count| Threshold::Fixed(u16::try_from(count).expect("at most 7"));
     match text {
         "majority" => Ok(Threshold::Majority),
-        "all" if replicas < founders => Err(format!(
+        "all" if replicas < members => Err(format!(
             "`all` needs equal voter counts, but a data shard has {replicas} replicas and the metadata shard has \
-             {founders}"
+             {members}"
         )),
-        "all" => Ok(fixed(founders)),
-        _ => number(text, 1, founders.min(replicas)).map(fixed).map_err(|reason| {
+        "all" => Ok(fixed(members)),
+        _ => number(text, 1, members.min(replicas)).map(fixed).map_err(|reason| {
             format!("expected majority or all, or {}", &reason["expected ".len()..])
         }),
     }
-}
-
-/// Parses a duration in seconds, or `never`.
-pub(super) fn seconds_or_never(text: &str) -> Result<Option<Duration>, String> {
-    if text == "never" {
-        return Ok(None);
-    }
-    let seconds = number(text, 0, RETENTION_SECONDS_MAX).map_err(|_| {
-        format!("expected never, or a whole number from 0 to {RETENTION_SECONDS_MAX}")
-    })?;
-    Ok(Some(Duration::from_secs(seconds)))
 }
 
 pub(super) fn flag(text: &str) -> Result<bool, String> {

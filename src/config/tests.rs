@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ledger_proof::Threshold;
 
+use super::names::{REMOVED, RENAMED, REPLACED};
 use super::*;
 
 fn gather(flags: &[(&str, &str)], env: &[(&str, &str)]) -> Result<RawConfig, ConfigError> {
@@ -22,10 +23,10 @@ fn configured(flags: &[(&str, &str)]) -> Result<Config, ConfigError> {
 
 #[test]
 fn cache_sizes_default_to_share_of_memory() {
-    let config = configured(&[("tree-cache-bytes", "1048576")]).expect("valid");
+    let config = configured(&[("tree-cache-size", "1MiB")]).expect("valid");
     assert_eq!((config.tree_cache_bytes, config.block_cache_bytes), (1 << 20, 984 << 20));
-    let error = configured(&[("tree-cache-bytes", "1023")]).expect_err("too small").to_string();
-    assert!(error.contains("tree-cache-bytes"), "{error}");
+    let error = configured(&[("tree-cache-size", "1023")]).expect_err("too small").to_string();
+    assert!(error.contains("tree-cache-size"), "{error}");
 }
 
 #[test]
@@ -78,7 +79,7 @@ fn legacy_variables_are_read_with_deprecation_warning() {
             "the current name takes precedence"
         );
     }
-    for (earlier, present) in RENAMED.iter().chain(REPLACED) {
+    for (earlier, present) in RENAMED.iter().chain(REPLACED).chain(REMOVED) {
         assert!(SETTINGS.iter().any(|setting| setting.env == *present), "{earlier}: {present}");
     }
 }
@@ -149,27 +150,72 @@ fn config_file_is_read_and_unknown_keys_rejected() {
 }
 
 #[test]
-fn deleted_retention_accepts_seconds_or_never() {
-    let retention = |value| {
-        configured(&[("deleted-retention-s", value)]).map(|config| config.deleted_retention)
-    };
+fn removed_variable_fails_and_names_its_replacement() {
+    let error = gather(&[], &[("LEDGER_DELETED_RETENTION_S", "never")]).expect_err("renamed");
+    assert!(error.to_string().contains("renamed to LEDGER_DELETED_RETENTION;"), "{error}");
+}
+
+#[test]
+fn deleted_retention_accepts_duration_or_unlimited() {
+    let retention =
+        |value| configured(&[("deleted-retention", value)]).map(|config| config.deleted_retention);
     let days = |days: u64| Some(Duration::from_secs(days * 86_400));
-    assert_eq!(configured(&[]).expect("legal").deleted_retention, days(30));
-    assert_eq!(retention("0").expect("legal"), days(0));
-    assert_eq!(retention("86400").expect("legal"), days(1));
-    assert_eq!(retention("never").expect("legal"), None);
-    for wrong in ["", "-1", "30d", "99999999999"] {
+    assert_eq!(configured(&[]).expect("valid").deleted_retention, days(30));
+    assert_eq!(retention("0s").expect("valid"), days(0));
+    assert_eq!(retention("24h").expect("valid"), days(1));
+    assert_eq!(retention("unlimited").expect("valid"), None);
+    for wrong in ["", "0", "-1s", "86400", "never", "101years"] {
         let error = retention(wrong).expect_err("invalid duration").to_string();
-        assert!(error.contains("deleted-retention-s") && error.contains("never"), "{error}");
+        for part in ["deleted-retention", "such as `30s`", "or `unlimited`"] {
+            assert!(error.contains(part), "{error}");
+        }
     }
 }
 
 #[test]
-fn note_threshold_must_be_reachable_by_every_voter_set() {
-    let read = |value: &str, founders: &str, replicas: &str| {
+fn words_disable_features_and_zero_is_rejected() {
+    let words = [
+        ("namespace-operations-per-second", "unlimited"),
+        ("expiry-interval", "off"),
+        ("max-clock-skew", "unlimited"),
+        ("checkpoint-interval", "off"),
+        ("scrub-rate", "off"),
+        ("readiness-timeout", "never"),
+        ("split-writes-per-second", "off"),
+        ("shutdown-drain-timeout", "off"),
+        ("history-blocks", "unlimited"),
+    ];
+    let config = configured(&words).expect("valid");
+    let Config { expiry_interval, clock_skew_max, checkpoint_interval, ready_wait, .. } = config;
+    assert_eq!([expiry_interval, clock_skew_max, checkpoint_interval, ready_wait], [Duration::ZERO; 4]);
+    assert_eq!((config.namespace_operations_per_second, config.scrub_bytes_per_second), (0, 0));
+    assert_eq!((config.split_writes, config.history_blocks), (None, None));
+    for (flag, word) in words {
+        for zero in ["0", "0s", "0MiB/s"] {
+            let error = configured(&[(flag, zero)]).expect_err("zero").to_string();
+            assert!(error.contains(flag) && error.ends_with(&format!("or `{word}`")), "{error}");
+        }
+    }
+}
+
+#[test]
+fn effective_values_include_derived_defaults_and_parse_back() {
+    let config = configured(&[]).expect("valid");
+    let values: Vec<_> = SETTINGS.iter().map(|setting| config.effective_value(setting)).collect();
+    let flags: Vec<_> =
+        SETTINGS.iter().zip(&values).map(|(setting, value)| (setting.flag, value.as_str())).collect();
+    for expected in [("block-cache-size", "984MiB"), ("advertise-addr", "host:50051"), ("tls-dir", "")] {
+        assert!(flags.contains(&expected), "{expected:?} is not in {flags:?}");
+    }
+    assert_eq!(configured(&flags).expect("valid").tree_cache_bytes, config.tree_cache_bytes);
+}
+
+#[test]
+fn signature_threshold_must_be_reachable_by_every_voter_set() {
+    let read = |value: &str, members: &str, replicas: &str| {
         let flags = [
-            ("note-threshold", value),
-            ("bootstrap-expect", founders),
+            ("signature-threshold", value),
+            ("bootstrap-expect", members),
             ("replication-factor", replicas),
         ];
         configured(&flags).map(|config| config.note_threshold)
@@ -178,15 +224,15 @@ fn note_threshold_must_be_reachable_by_every_voter_set() {
     assert_eq!(read("all", "3", "3").expect("legal"), Threshold::Fixed(3));
     assert_eq!(read("all", "1", "3").expect("legal"), Threshold::Fixed(1));
     assert_eq!(read("3", "5", "3").expect("legal"), Threshold::Fixed(3));
-    for (value, founders, replicas, why) in [
+    for (value, members, replicas, why) in [
         ("0", "3", "3", "from 1 to 3"),
         ("4", "3", "3", "from 1 to 3"),
         ("4", "5", "3", "from 1 to 3"),
         ("all", "5", "3", "`all` needs"),
         ("most", "3", "3", "expected majority or all"),
     ] {
-        let error = read(value, founders, replicas).expect_err("no note could meet it").to_string();
-        assert!(error.contains(why) && error.contains("note-threshold"), "{value}: {error}");
+        let error = read(value, members, replicas).expect_err("no note could meet it").to_string();
+        assert!(error.contains(why) && error.contains("signature-threshold"), "{value}: {error}");
     }
 }
 
@@ -197,9 +243,9 @@ fn invalid_value_error_names_setting_and_origin() {
     assert!(error.contains("listen-addr") && error.contains("environment"), "{error}");
     let too_small = [
         ("shards", "0"),
-        ("raft-log-entries-max", "9"),
-        ("raft-log-bytes-max", "65535"),
-        ("snapshot-bytes-per-second", "0"),
+        ("raft-log-max-entries", "9"),
+        ("raft-log-max-size", "65535"),
+        ("snapshot-rate", "0"),
     ];
     for (flag, value) in too_small {
         let error = configured(&[(flag, value)]).expect_err("too small").to_string();
@@ -223,8 +269,8 @@ fn settings_table_in_docs_is_up_to_date() {
     let (_, after) = rest.split_once(MARKS[1]).expect("the table ends");
     let rows = SETTINGS.iter().map(|Setting { env, flag, default, doc }| {
         let default = match default {
-            DefaultValue::Written(value) => format!("`{value}`"),
-            DefaultValue::Derived(words) => (*words).to_owned(),
+            DefaultValue::Literal(value) => format!("`{value}`"),
+            DefaultValue::Derived(words, _) | DefaultValue::Unset(words) => (*words).to_owned(),
         };
         format!("| `{env}` | `--{flag}` | {default} | {doc} |\n")
     });

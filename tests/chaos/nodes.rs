@@ -37,19 +37,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// node may need a snapshot after a second of downtime; and a two-second wait before a node with a replaced disk is
 /// admitted.
 const SETTINGS: [(&str, &str); 4] = [
-    ("LEDGER_TICK_MS", "30"),
+    ("LEDGER_TICK_INTERVAL", "30ms"),
     ("LEDGER_SHARDS", "3"),
-    ("LEDGER_RAFT_LOG_ENTRIES_MAX", "20"),
+    ("LEDGER_RAFT_LOG_MAX_ENTRIES", "20"),
     (SILENCE_VARIABLE, "2"),
 ];
 
 /// Settings for membership changes. The planner's clock runs 15 times faster, so that replicas move within a round. A
 /// node then counts as lost after 20 seconds, which leaves a killed node time to restart even on a busy machine.
 const ELASTIC_SETTINGS: [(&str, &str); 2] =
-    [(PLANNER_SPEED_VARIABLE, "15"), ("LEDGER_NODE_LOST_S", "300")];
+    [(PLANNER_SPEED_VARIABLE, "15"), ("LEDGER_NODE_LOST_TIMEOUT", "300s")];
 
 /// For disks that will be full: the store preallocates space for its log, and small buffers keep that small.
-const BUFFER: (&str, &str) = ("LEDGER_WRITE_BUFFER_BYTES", "2097152");
+const BUFFER: (&str, &str) = ("LEDGER_WRITE_BUFFER_SIZE", "2MiB");
 /// One cluster at a time, because the test machines are small.
 static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(1);
 

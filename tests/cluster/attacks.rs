@@ -72,7 +72,7 @@ async fn incomplete_request_bodies_have_bounded_memory_and_time_out() {
     const MEMORY: u64 = 64 * MIB;
     const SILENT: usize = 10;
     let memory = MEMORY.to_string();
-    let cluster = Cluster::start_with(1, &[("LEDGER_REQUEST_MEMORY_BYTES", &memory)]).await;
+    let cluster = Cluster::start_with(1, &[("LEDGER_REQUEST_MEMORY_LIMIT", &memory)]).await;
     let vault = cluster.vaults("bodies", 1).await[0];
     let (server, address) = (&cluster.servers[0], cluster.servers[0].spec().grpc_addr);
     assert_eq!(cluster.node(0).info().await.request_memory_bytes_max, MEMORY);
@@ -119,7 +119,7 @@ async fn incomplete_request_bodies_have_bounded_memory_and_time_out() {
 async fn unread_responses_have_bounded_memory() {
     const MEMORY: u64 = 64 * MIB;
     let memory = MEMORY.to_string();
-    let cluster = Cluster::start_with(1, &[("LEDGER_REQUEST_MEMORY_BYTES", &memory)]).await;
+    let cluster = Cluster::start_with(1, &[("LEDGER_REQUEST_MEMORY_LIMIT", &memory)]).await;
     let vault = cluster.vaults("answers", 1).await[0];
     let keys: Vec<String> = (0..3).map(|number| format!("large/{number}")).collect();
     for key in &keys {
@@ -179,7 +179,7 @@ async fn restart_with_files(cluster: &mut Cluster, number: usize, files: usize) 
 async fn idle_connection_flood_does_not_starve_store_or_clients() {
     const FILES: usize = 256;
     // Small buffers, so that the store opens new files all the time.
-    let mut cluster = Cluster::start_with(3, &[("LEDGER_WRITE_BUFFER_BYTES", "1048576")]).await;
+    let mut cluster = Cluster::start_with(3, &[("LEDGER_WRITE_BUFFER_SIZE", "1MiB")]).await;
     let vault = cluster.vaults("crowds", 1).await[0];
     restart_with_files(&mut cluster, 0, FILES).await;
     let places = cluster.node(0).info().await.connections_max;
@@ -280,7 +280,7 @@ mod unread {
     async fn unread_streams_have_bounded_memory_and_release_their_permits() {
         const MEMORY: u64 = 64 * MIB;
         let (memory, points) = (MEMORY.to_string(), Points::new());
-        let settings = [("LEDGER_REQUEST_MEMORY_BYTES", memory.as_str()), points.setting()];
+        let settings = [("LEDGER_REQUEST_MEMORY_LIMIT", memory.as_str()), points.setting()];
         let cluster = Cluster::start_with(1, &settings).await;
         let vault = cluster.vaults("unread", 1).await[0];
         for number in 0..VALUES {

@@ -140,7 +140,7 @@ async fn change_watch_rejects_invalid_requests() {
 #[tokio::test(flavor = "multi_thread")]
 async fn expiry_removes_each_entity_once_across_leader_change() {
     const COUNT: usize = 600;
-    let environment = [("LEDGER_EXPIRY_INTERVAL_MS", "100"), ("LEDGER_EXPIRY_RATE", "100000")];
+    let environment = [("LEDGER_EXPIRY_INTERVAL", "100ms"), ("LEDGER_EXPIRY_RATE", "100000")];
     let mut cluster = Cluster::start_with(3, &environment).await;
     let vault = cluster.vaults("expiry", 1).await[0];
     let client = cluster.client().await;
@@ -188,7 +188,7 @@ async fn expiry_removes_each_entity_once_across_leader_change() {
 #[tokio::test(flavor = "multi_thread")]
 async fn change_watch_reports_deletion_of_expired_entity() {
     // Background removal is disabled: it would race with the client for these long-expired entities.
-    let cluster = Cluster::start_with(3, &[("LEDGER_EXPIRY_INTERVAL_MS", "0")]).await;
+    let cluster = Cluster::start_with(3, &[("LEDGER_EXPIRY_INTERVAL", "off")]).await;
     let vault = cluster.vaults("deleted-late", 1).await[0];
     let (node, client) = (cluster.node(0), cluster.client().await);
     let options =
@@ -243,7 +243,7 @@ async fn expiry_batches(node: &Node, vault: VaultRef) -> Vec<usize> {
 async fn expiry_scan_advances_past_deleted_vaults() {
     // More vaults than one scan step covers, all ordered before the one with the expiring entity.
     const DELETED: usize = 33;
-    let environment = [("LEDGER_EXPIRY_INTERVAL_MS", "100"), ("LEDGER_SHARDS", "1")];
+    let environment = [("LEDGER_EXPIRY_INTERVAL", "100ms"), ("LEDGER_SHARDS", "1")];
     let mut cluster = Cluster::start_with(1, &environment).await;
     let vaults = cluster.vaults("expiry", DELETED + 1).await;
     let last = vaults[DELETED];
@@ -279,7 +279,7 @@ async fn force_gc(node: &Node, asked: v1::ForceGcRequest) -> v1::ForceGcResponse
 async fn force_gc_removes_expired_entities_in_scope() {
     const COUNT: u64 = 300;
     // Disable automatic removal. Removal on request is still rate-limited.
-    let environment = [("LEDGER_EXPIRY_INTERVAL_MS", "0"), ("LEDGER_EXPIRY_RATE", "1000")];
+    let environment = [("LEDGER_EXPIRY_INTERVAL", "off"), ("LEDGER_EXPIRY_RATE", "1000")];
     let cluster = Cluster::start_with(3, &environment).await;
     let vaults = cluster.vaults("asked", 6).await;
     let other = cluster.vaults("other", 1).await[0];
@@ -334,7 +334,7 @@ async fn force_gc_removes_expired_entities_in_scope() {
 async fn remove_expired_in_cli_and_sdk_runs_to_completion() {
     const COUNT: usize = 300;
     // A rate so low that the CLI needs several requests for one vault.
-    let environment = [("LEDGER_EXPIRY_INTERVAL_MS", "0"), ("LEDGER_EXPIRY_RATE", "50")];
+    let environment = [("LEDGER_EXPIRY_INTERVAL", "off"), ("LEDGER_EXPIRY_RATE", "50")];
     let cluster = Cluster::start_with(3, &environment).await;
     let vaults = cluster.vaults("tool", 3).await;
     let own = VaultRef { vault: ledger_types::VaultId(0), ..vaults[0] };

@@ -149,7 +149,7 @@ async fn clock_jump_between_retries_preserves_deduplication() {
 async fn clock_skew_does_not_purge_early_after_full_restart() {
     const RETENTION: Duration = Duration::from_secs(12);
     const DAYS_MS: i64 = 40 * 24 * 3_600_000;
-    let mut cluster = Cluster::start_with(3, &[("LEDGER_DELETED_RETENTION_S", "12")]).await;
+    let mut cluster = Cluster::start_with(3, &[("LEDGER_DELETED_RETENTION", "12s")]).await;
     let points = Points::of(&mut cluster, VICTIM).await;
     let vaults = cluster.vaults("deleted", 8).await;
     let began = Instant::now();

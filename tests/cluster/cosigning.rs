@@ -121,7 +121,7 @@ async fn proved_with_retry(reader: &Client, vault: VaultRef) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn checkpoint_threshold_all_requires_every_voter() {
-    let mut cluster = Cluster::start_with(3, &[("LEDGER_NOTE_THRESHOLD", "all")]).await;
+    let mut cluster = Cluster::start_with(3, &[("LEDGER_SIGNATURE_THRESHOLD", "all")]).await;
     let vault = cluster.vaults("unanimous", 1).await[0];
     let bundle = bundle(&cluster).await;
     assert_eq!((bundle.threshold, bundle.required(3)), (Threshold::Fixed(3), 3));

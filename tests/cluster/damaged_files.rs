@@ -80,7 +80,7 @@ async fn wait_rebuilt(cluster: &Cluster, number: usize) {
 async fn sst_bit_flip_rebuilds_replica_without_restart() {
     // Disable scrubbing, so that the state machine, a reader or another node detects the corruption.
     let settings =
-        [("LEDGER_SHARDS", "2"), ("LEDGER_TICK_MS", "20"), ("LEDGER_SCRUB_BYTES_PER_SECOND", "0")];
+        [("LEDGER_SHARDS", "2"), ("LEDGER_TICK_INTERVAL", "20ms"), ("LEDGER_SCRUB_RATE", "off")];
     let (mut cluster, client, vaults) = written(&settings, 2).await;
     for (victim, family) in [(0, "latest"), (1, "raft")] {
         cluster.servers[victim].kill();
@@ -120,7 +120,7 @@ async fn sst_bit_flip_rebuilds_replica_without_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_corrupt_snapshot_source_transfers_leadership() {
-    let without_scrub = ("LEDGER_SCRUB_BYTES_PER_SECOND", "0");
+    let without_scrub = ("LEDGER_SCRUB_RATE", "off");
     let settings = [SHORT_SILENCE_TIMEOUT, SHORT_TICK, ("LEDGER_SHARDS", "1"), without_scrub];
     let (mut cluster, client, vaults) = written(&settings, 1).await;
     let leader = eventually("the preferred replica leads", || async {

@@ -259,8 +259,8 @@ async fn decommissioned_nodes_rejoin_with_old_data_directories() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_of_several_nodes_waits_until_shards_keep_quorum() {
-    let lost = ("LEDGER_NODE_LOST_S", "150");
-    let settings = [SPEED, lost, ("LEDGER_SHARDS", "4"), ("LEDGER_STOP_WAIT_S", "600")];
+    let lost = ("LEDGER_NODE_LOST_TIMEOUT", "150s");
+    let settings = [SPEED, lost, ("LEDGER_SHARDS", "4"), ("LEDGER_SHUTDOWN_DRAIN_TIMEOUT", "600s")];
     let mut cluster = Cluster::start_with(3, &settings).await;
     for name in ["3", "4"] {
         cluster.add(name, &settings).await;
@@ -303,7 +303,7 @@ async fn shutdown_of_several_nodes_waits_until_shards_keep_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_node_replicas_are_replaced() {
-    let (lost, points) = (("LEDGER_NODE_LOST_S", "150"), Points::new());
+    let (lost, points) = (("LEDGER_NODE_LOST_TIMEOUT", "150s"), Points::new());
     let settings = [SPEED, lost, ("LEDGER_SHARDS", "4"), points.setting()];
     let mut cluster = Cluster::start_with(3, &settings).await;
     let client = cluster.client().await;

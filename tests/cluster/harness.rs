@@ -41,7 +41,7 @@ const END_TIME_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A short Raft tick for tests that restart nodes often. Elections are faster, and so is startup, because a node is not
 /// ready until it has heard from all its shards.
-pub(crate) const SHORT_TICK: (&str, &str) = ("LEDGER_TICK_MS", "20");
+pub(crate) const SHORT_TICK: (&str, &str) = ("LEDGER_TICK_INTERVAL", "20ms");
 /// Shortens the wait before a new store may replace an unresponsive one, which is ten seconds by default.
 pub(crate) const SHORT_SILENCE_TIMEOUT: (&str, &str) = (SILENCE_VARIABLE, "3");
 /// If set, every cluster has authorization enabled, with plaintext clients as administrators. This exercises

@@ -16,7 +16,7 @@ use super::harness::*;
 use super::load::{Load, assert_held};
 use super::recovery::{SHARD, SHORT_LOG, is_log_truncated_past, log_ends, wait_same_applied};
 
-const RETENTION: &str = "LEDGER_DELETED_RETENTION_S";
+const RETENTION: &str = "LEDGER_DELETED_RETENTION";
 const AWAY: usize = 2;
 /// Writes to each vault: more than the state tree buffers before it flushes pages.
 const WRITES: usize = 300;
@@ -122,7 +122,7 @@ async fn fill(node: &Node, vaults: &[VaultRef]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn purge_removes_deleted_vault_everywhere_after_retention() {
-    let mut cluster = Cluster::start_with(3, &[SHORT_TICK, (RETENTION, "never")]).await;
+    let mut cluster = Cluster::start_with(3, &[SHORT_TICK, (RETENTION, "unlimited")]).await;
     let vaults = cluster.vaults("kept", 2).await;
     let (gone, stays, namespace) = (vaults[0], vaults[1], vaults[0].namespace);
     let ended = cluster.client().await.ensure_namespace("ended").await.unwrap();
@@ -135,14 +135,14 @@ async fn purge_removes_deleted_vault_everywhere_after_retention() {
     wait_same_applied(&cluster).await;
 
     // With unlimited retention, a restart purges nothing.
-    restart_with(&mut cluster, "never", |server| {
+    restart_with(&mut cluster, "unlimited", |server| {
         assert_whole(server, gone, VaultStatus::Deleted);
         assert_whole(server, own(ended), VaultStatus::Deleted);
     })
     .await;
     wait_awaiting(&cluster, 2.0).await;
     let mut shards = BTreeSet::new();
-    restart_with(&mut cluster, "0", |server| {
+    restart_with(&mut cluster, "0s", |server| {
         assert_whole(server, gone, VaultStatus::Deleted);
         shards.extend([gone, own(ended)].map(|vault| stored(server, vault).0.owner.0));
     })
@@ -162,7 +162,7 @@ async fn purge_removes_deleted_vault_everywhere_after_retention() {
         node.put_with_retry(stays, "after", b"1").await;
     }
     assert_eq!(cluster.vaults("kept", 1).await, [VaultRef { namespace, vault: VaultId(3) }]);
-    restart_with(&mut cluster, "0", |server| {
+    restart_with(&mut cluster, "0s", |server| {
         assert_purged(server, gone);
         assert_purged(server, own(ended));
         assert_whole(server, stays, VaultStatus::Active);
@@ -178,7 +178,7 @@ async fn purge_removes_deleted_vault_everywhere_after_retention() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn purge_reaches_lagging_node_by_log_and_by_snapshot() {
-    let settings = [&SHORT_LOG[..], &[(RETENTION, "0")]].concat();
+    let settings = [&SHORT_LOG[..], &[(RETENTION, "0s")]].concat();
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vaults = cluster.vaults("away", 3).await;
     let [by_log, by_snapshot, stays] = vaults[..] else { panic!("{vaults:?}") };

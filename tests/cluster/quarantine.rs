@@ -15,7 +15,7 @@ use super::operators::Operator;
 use super::points::Points;
 
 const DIVERGED: &str = "vault_health{state=\"diverged\"}";
-const REBUILD: &str = "LEDGER_VAULT_REBUILD_S";
+const REBUILD: &str = "LEDGER_VAULT_REBUILD_DELAY";
 
 /// Changes the timestamp of the vault's last block on a stopped node's disk, and everything derived from it, so that
 /// the replica stays internally consistent.
@@ -55,7 +55,7 @@ pub(super) async fn diverged(cluster: &Cluster, number: usize) -> f64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn diverged_replica_is_quarantined() {
     let settings =
-        [("LEDGER_CHECKPOINT_INTERVAL_MS", "300"), ("LEDGER_SHARDS", "1"), (REBUILD, "never")];
+        [("LEDGER_CHECKPOINT_INTERVAL", "300ms"), ("LEDGER_SHARDS", "1"), (REBUILD, "never")];
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vaults = cluster.vaults("forged", 2).await;
     let (vault, other) = (vaults[0], vaults[1]);
@@ -213,7 +213,7 @@ async fn repair_by_force(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn quarantined_vault_is_repaired_from_peers() {
-    let settings = [("LEDGER_CHECKPOINT_INTERVAL_MS", "300"), ("LEDGER_SHARDS", "1")];
+    let settings = [("LEDGER_CHECKPOINT_INTERVAL", "300ms"), ("LEDGER_SHARDS", "1")];
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vaults = cluster.vaults("forged", 2).await;
     let (vault, other) = (vaults[0], vaults[1]);
@@ -232,7 +232,7 @@ async fn quarantined_vault_is_repaired_from_peers() {
     repair_by_force(&cluster, &operator, victim, [vault, other], &points).await;
     wait_healthy(&cluster, victim, vault).await;
 
-    forge(&mut cluster, victim, vault, "1").await;
+    forge(&mut cluster, victim, vault, "1s").await;
     let counts = async || {
         cluster.node((victim + 1) % 3).put_with_retry(vault, "key", b"goes on").await;
         let rebuilt = cluster.metric(victim, "ledger_replicas_rebuilt_total").await;

@@ -26,7 +26,7 @@ use super::unknown_peers::probe;
 /// Fast elections, and a planner that places replicas within seconds.
 const SETTINGS: [(&str, &str); 4] = [
     SHORT_SILENCE_TIMEOUT,
-    ("LEDGER_TICK_MS", "20"),
+    ("LEDGER_TICK_INTERVAL", "20ms"),
     (PLANNER_SPEED_VARIABLE, "15"),
     ("LEDGER_SHARDS", "3"),
 ];

@@ -17,7 +17,7 @@ pub(crate) const SHARD: u64 = 1;
 const ENTRIES_MAX: u64 = 200;
 /// One data shard with a very short log, and a short tick for fast elections.
 pub(crate) const SHORT_LOG: [(&str, &str); 3] =
-    [("LEDGER_RAFT_LOG_ENTRIES_MAX", "200"), ("LEDGER_SHARDS", "1"), ("LEDGER_TICK_MS", "20")];
+    [("LEDGER_RAFT_LOG_MAX_ENTRIES", "200"), ("LEDGER_SHARDS", "1"), ("LEDGER_TICK_INTERVAL", "20ms")];
 /// Default deadline of a client that sets none.
 const CLIENT_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -187,10 +187,10 @@ async fn lagging_replica_catches_up_from_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_transfer_survives_sender_kill() {
     let settings = [
-        ("LEDGER_RAFT_LOG_BYTES_MAX", "262144"),
-        ("LEDGER_SNAPSHOT_BYTES_PER_SECOND", "131072"),
+        ("LEDGER_RAFT_LOG_MAX_SIZE", "256KiB"),
+        ("LEDGER_SNAPSHOT_RATE", "128KiB/s"),
         ("LEDGER_SHARDS", "1"),
-        ("LEDGER_TICK_MS", "20"),
+        ("LEDGER_TICK_INTERVAL", "20ms"),
     ];
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vault = cluster.vaults("slow", 1).await[0];

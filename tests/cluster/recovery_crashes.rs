@@ -46,9 +46,9 @@ struct LaggingCluster {
 impl LaggingCluster {
     async fn start() -> LaggingCluster {
         let mut settings = SHORT_LOG;
-        assert_eq!(settings[2].0, "LEDGER_TICK_MS");
+        assert_eq!(settings[2].0, "LEDGER_TICK_INTERVAL");
         // A sender offers its snapshot again after 200 ticks without a message from the receiver.
-        settings[2].1 = "10";
+        settings[2].1 = "10ms";
         let mut cluster = Cluster::start_with(3, &settings).await;
         let vaults = cluster.vaults("crashes", 2).await;
         cluster.node(0).put_with_retry(vaults[0], "first", b"1").await;

@@ -18,7 +18,7 @@ use super::proofs::{self, set, verifying};
 
 /// Two data shards besides `_system`, and a short tick for fast elections.
 const SETTINGS: [(&str, &str); 3] =
-    [SHORT_SILENCE_TIMEOUT, ("LEDGER_SHARDS", "2"), ("LEDGER_TICK_MS", "20")];
+    [SHORT_SILENCE_TIMEOUT, ("LEDGER_SHARDS", "2"), ("LEDGER_TICK_INTERVAL", "20ms")];
 /// Shards of the cluster, including `_system`.
 const SHARDS: usize = 3;
 /// After a store has been unresponsive for this long, its peers no longer consider it live.

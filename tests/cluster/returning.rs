@@ -22,7 +22,7 @@ use super::unknown_peers::{member_pass, probe};
 const SHARD: ShardId = ShardId(1);
 /// A fail point makes the nodes accept unsolicited metadata commands, which stand in for an operator's.
 const SETTINGS: [(&str, &str); 2] =
-    [("LEDGER_TICK_MS", "20"), ("FAILPOINTS", "commands::is_due=return")];
+    [("LEDGER_TICK_INTERVAL", "20ms"), ("FAILPOINTS", "commands::is_due=return")];
 
 /// Three nodes with a replica of every shard, and a fourth without any. Node `n` is the server at `n - 1`.
 pub(super) async fn four_nodes(data_shards: &str) -> Cluster {

@@ -28,8 +28,8 @@ async fn rolling_disk_replacement_gated_on_readiness_loses_no_data() {
     let settings = [
         SHORT_SILENCE_TIMEOUT,
         ("LEDGER_SHARDS", "6"),
-        ("LEDGER_TICK_MS", "20"),
-        ("LEDGER_SNAPSHOT_BYTES_PER_SECOND", "1048576"),
+        ("LEDGER_TICK_INTERVAL", "20ms"),
+        ("LEDGER_SNAPSHOT_RATE", "1MiB/s"),
     ];
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vaults = cluster.vaults("rollout", 6).await;
@@ -78,9 +78,9 @@ async fn replica_is_restored_under_heavy_write_load() {
     let settings = [
         SHORT_SILENCE_TIMEOUT,
         ("LEDGER_SHARDS", "1"),
-        ("LEDGER_TICK_MS", "20"),
-        ("LEDGER_RAFT_LOG_BYTES_MAX", "65536"),
-        ("LEDGER_SNAPSHOT_BYTES_PER_SECOND", "4194304"),
+        ("LEDGER_TICK_INTERVAL", "20ms"),
+        ("LEDGER_RAFT_LOG_MAX_SIZE", "64KiB"),
+        ("LEDGER_SNAPSHOT_RATE", "4MiB/s"),
     ];
     let mut cluster = Cluster::start_with(3, &settings).await;
     let vault = cluster.vaults("flooded", 1).await[0];
@@ -113,7 +113,7 @@ async fn replica_is_restored_under_heavy_write_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shard_without_quorum_does_not_block_vault_creation_elsewhere() {
-    let cluster = Cluster::start_with(5, &[("LEDGER_SHARDS", "5"), ("LEDGER_TICK_MS", "20")]).await;
+    let cluster = Cluster::start_with(5, &[("LEDGER_SHARDS", "5"), ("LEDGER_TICK_INTERVAL", "20ms")]).await;
     let client = cluster.client().await;
     let namespace = client.ensure_namespace("elsewhere").await.unwrap();
     // Give every shard a vault and a leader, so that the other nodes have a cached leader for it.

@@ -77,7 +77,7 @@ async fn fill(node: &Node, vault: VaultRef) {
 #[tokio::test(flavor = "multi_thread")]
 async fn vault_snapshot_can_be_imported() {
     // Expired entities stay in the state, but are not in the file.
-    let settings = [("LEDGER_SHARDS", "1"), ("LEDGER_EXPIRY_INTERVAL_MS", "0")];
+    let settings = [("LEDGER_SHARDS", "1"), ("LEDGER_EXPIRY_INTERVAL", "off")];
     let cluster = Cluster::start_with(3, &settings).await;
     let vaults = cluster.vaults("kept", 2).await;
     let (vault, copy) = (vaults[0], vaults[1]);
@@ -160,7 +160,7 @@ async fn system_and_namespace_snapshots_work(cluster: &Cluster, vault: VaultRef)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn vault_snapshots_are_deleted_when_vault_is_purged() {
-    let settings = [("LEDGER_SHARDS", "1"), ("LEDGER_DELETED_RETENTION_S", "0")];
+    let settings = [("LEDGER_SHARDS", "1"), ("LEDGER_DELETED_RETENTION", "0s")];
     let cluster = Cluster::start_with(3, &settings).await;
     let vaults = cluster.vaults("purged", 2).await;
     for number in 0..3 {

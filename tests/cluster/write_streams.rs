@@ -183,7 +183,7 @@ fn heavy(vault: VaultRef, key: &str, correlation_id: u64) -> v1::WriteStreamRequ
 #[tokio::test(flavor = "multi_thread")]
 async fn write_stream_applies_backpressure_to_client_that_does_not_read() {
     // With the default size, the cache of written rows would hide what a stream needs.
-    let environment = [("LEDGER_WRITE_BUFFER_BYTES", "4194304")];
+    let environment = [("LEDGER_WRITE_BUFFER_SIZE", "4MiB")];
     let cluster = Cluster::start_with(1, &environment).await;
     let vault = cluster.vaults("unread", 1).await[0];
     let (node, server) = (cluster.node(0), &cluster.servers[0]);

@@ -150,10 +150,11 @@ fn container_messages(set: &Value, settings: &[Setting]) -> Vec<String> {
 fn stop_messages(set: &Value, settings: &[Setting]) -> Vec<String> {
     let period = "terminationGracePeriodSeconds";
     let container = container(set);
-    let wait_s: u64 = effective(container, settings, "LEDGER_STOP_WAIT_S").parse().unwrap_or(0);
+    let timeout = effective(container, settings, "LEDGER_SHUTDOWN_DRAIN_TIMEOUT");
+    let wait_s = humantime::parse_duration(&timeout).map_or(0, |timeout| timeout.as_secs());
     let mut messages = Vec::new();
     if text(set, &["spec", "template", "spec", period]).parse::<u64>() != Ok(wait_s + STOP_TIME_S) {
-        messages.push(format!("{period} must be LEDGER_STOP_WAIT_S plus {STOP_TIME_S} s"));
+        messages.push(format!("{period} must be LEDGER_SHUTDOWN_DRAIN_TIMEOUT plus {STOP_TIME_S} s"));
     }
     for probe in ["startupProbe", "livenessProbe"] {
         if text(container, &[probe, period]).parse::<u64>() != Ok(STOP_TIME_S) {
@@ -253,7 +254,7 @@ mod tests {
             ("LEDGER_ADVERTISE_ADDR", ""),
             ("LEDGER_DATA_DIR", "/data"),
             ("BOOTSTRAP_EXPECT", "3"),
-            ("LEDGER_STOP_WAIT_S", "0"),
+            ("LEDGER_SHUTDOWN_DRAIN_TIMEOUT", "off"),
         ]
         .map(|(env, default)| Setting {
             env: env.into(),
@@ -293,7 +294,7 @@ mod tests {
             ("replicas: 3", "replicas: 5", "5 replicas, but BOOTSTRAP_EXPECT is 3"),
             ("path: /readyz", "path: /ready", "which the node does not serve"),
             ("port: http", "port: web", "which is not declared"),
-            ("Seconds: 3720", "Seconds: 3600", "must be LEDGER_STOP_WAIT_S plus 120 s"),
+            ("Seconds: 3720", "Seconds: 3600", "must be LEDGER_SHUTDOWN_DRAIN_TIMEOUT plus 120 s"),
             ("GracePeriodSeconds: 120", "GracePeriodSeconds: 3720", "livenessProbe must have a"),
             ("targetPort: grpc", "targetPort: rpc", "targets port \"rpc\""),
             ("podManagementPolicy: Parallel", "podManagementPolicy: OrderedReady", "members"),

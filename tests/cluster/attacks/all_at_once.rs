@@ -32,8 +32,8 @@ const MEMORY: u64 = 64 * MIB;
 const GROWTH_MAX: u64 = 6 * MEMORY;
 /// Limits so low that few connections reach them.
 const SETTINGS: [(&str, &str); 3] = [
-    ("LEDGER_REQUEST_MEMORY_BYTES", "67108864"),
-    ("LEDGER_CONNECTIONS_MAX", "400"),
+    ("LEDGER_REQUEST_MEMORY_LIMIT", "64MiB"),
+    ("LEDGER_MAX_CONNECTIONS", "400"),
     ("LEDGER_CLIENT_SHARE_PERCENT", "60"),
 ];
 /// Connections in a flood: more than the limit per address.

@@ -41,8 +41,8 @@ spec:
       automountServiceAccountToken: false
       # The variables that Kubernetes generates for a service named ledger would look like settings.
       enableServiceLinks: false
-      # LEDGER_STOP_WAIT_S plus two minutes to transfer leadership, flush and close the store. A pod that restarts
-      # while all others are up exits within seconds; only pods that shards still need take longer.
+      # LEDGER_SHUTDOWN_DRAIN_TIMEOUT plus two minutes to transfer leadership, flush and close the store. A pod that
+      # restarts while all others are up exits within seconds; only pods that shards still need take longer.
       terminationGracePeriodSeconds: 3720
       securityContext:
         runAsNonRoot: true
@@ -83,8 +83,8 @@ spec:
               value: /data
             - name: BOOTSTRAP_EXPECT
               value: "3"
-            - name: LEDGER_STOP_WAIT_S
-              value: "3600"
+            - name: LEDGER_SHUTDOWN_DRAIN_TIMEOUT
+              value: 1h
           ports:
             - name: grpc
               containerPort: 50051
