@@ -13,9 +13,9 @@ extra=(LEDGER_SHARDS="$shards")
 wait_quiesced() { # waits until every running node has only quiesced data shards
     local begun="$SECONDS" n
     for n in "${!pids[@]}"; do
-        until [ "$(metric "$n" ledger_groups_quiesced)" -eq "$shards" ]; do
+        until [ "$(metric "$n" ledger_replicas_quiesced)" -eq "$shards" ]; do
             [ "$((SECONDS - begun))" -lt "$ready_max_s" ] ||
-                fail "node $n has $(metric "$n" ledger_groups_quiesced) quiesced shards after $ready_max_s s"
+                fail "node $n has $(metric "$n" ledger_replicas_quiesced) quiesced shards after $ready_max_s s"
             sleep 2
         done
     done
@@ -51,7 +51,7 @@ wait_quiesced
 measure_idle "idle"
 
 for leader in 1 2 3; do
-    [ "$(metric "$leader" "ledger_raft_is_leader{group=\"$shards\"}")" -eq 0 ] || break
+    [ "$(metric "$leader" "ledger_raft_is_leader{shard=\"$shards\"}")" -eq 0 ] || break
 done
 begin="$(date +%s.%N)"
 kill_node "$leader"

@@ -67,7 +67,7 @@ large() {
     local loading=$! begin
     begin="$(date +%s.%N)"
     start 3; ready 3; local fresh; fresh="$(resident_mib 3)"; caught_up 3 200
-    echo "node 3 empty to caught up: $(seconds_since "$begin") s, received $(($(metric 3 ledger_snapshot_bytes_received_total) / 1048576)) MiB"
+    echo "node 3 empty to caught up: $(seconds_since "$begin") s, received $(($(metric 3 ledger_snapshot_received_bytes_total) / 1048576)) MiB"
     echo "node 3: resident $fresh MiB empty, peak $(peak_mib 3) MiB"
     for n in 1 2; do echo "node $n: peak $(peak_mib "$n") MiB"; done
     wait "$loading"
@@ -91,9 +91,9 @@ log() {
         while [ "$(date +%s)" -lt "$target" ] && kill -0 "$loading" 2>/dev/null; do sleep 1; done
         for n in 1 2 3; do
             if [ "$away" = yes ] && [ "$n" = 3 ]; then line+="  -"; continue; fi
-            line+="  $(($(metric "$n" 'ledger_raft_log_bytes') / 1024)); $(($(metric "$n" 'ledger_raft_log_bytes_max') / 1024))"
+            line+="  $(($(metric "$n" 'ledger_raft_log_bytes') / 1024)); $(($(metric "$n" 'ledger_raft_largest_log_bytes') / 1024))"
         done
-        echo "$minute  $away $line  $(metric 1 ledger_raft_log_oldest_entry_seconds)  $([ "$away" = yes ] || metric 3 ledger_snapshots_installed_total)"
+        echo "$minute  $away $line  $(metric 1 ledger_raft_log_oldest_entry_age_seconds)  $([ "$away" = yes ] || metric 3 ledger_snapshots_installed_total)"
         minute=$((minute + 1))
     done
     p99 <"$work/load"
@@ -107,11 +107,11 @@ groups() {
     echo "new: resident $(resident_mib 1) MiB, idle at $(idle_percent 1) % of a processor"
     local written
     written="$(load --op batch --batch 500 --value-bytes 64 --keys 62500 --clients 8 --duration 90s | jq .operations)"
-    echo "groups $(metric 1 ledger_groups); $written writes to 1,000,000 keys drawn at random"
+    echo "groups $(metric 1 ledger_replicas); $written writes to 1,000,000 keys drawn at random"
     kill_node 1
     begin="$(date +%s.%N)"
     start 1; ready 1
-    echo "ready after $(seconds_since "$begin") s; groups open: $(curl -s "127.0.0.1:$((port + 51))/metrics" | awk '/^ledger_groups\{state="open"/ { print $2 }')"
+    echo "ready after $(seconds_since "$begin") s; groups open: $(curl -s "127.0.0.1:$((port + 51))/metrics" | awk '/^ledger_replicas\{state="open"/ { print $2 }')"
     # After a crash under load, files are written and compacted for a while.
     local idle=100 before=200
     while awk -v a="$before" -v b="$idle" 'BEGIN { exit !(b < 0.9 * a) }'; do

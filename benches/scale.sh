@@ -71,7 +71,7 @@ until_even() {
         sleep 5
     done
 }
-received_bytes() { local n sum=0; for ((n = 1; n <= members; n++)); do sum=$((sum + $(metric "$n" ledger_snapshot_bytes_received_total))); done; echo "$sum"; }
+received_bytes() { local n sum=0; for ((n = 1; n <= members; n++)); do sum=$((sum + $(metric "$n" ledger_snapshot_received_bytes_total))); done; echo "$sum"; }
 
 add_nodes() { # percent
     local n

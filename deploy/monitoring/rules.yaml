@@ -14,11 +14,11 @@ groups:
         expr: 100 * sum by (namespace, job) (vault_health{state="healthy"}) / sum by (namespace, job) (vault_health)
 
       - alert: LedgerNoLeader
-        expr: max by (namespace, job, group) (ledger_raft_has_leader) == 0
+        expr: max by (namespace, job, shard) (ledger_raft_has_leader) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Shard {{ $labels.group }} has no leader and cannot accept writes. Start its nodes.
+          summary: Shard {{ $labels.shard }} has no leader and cannot accept writes. Start its nodes.
 
       - alert: LedgerHighLatency
         expr: request_latency_p99 > 0.1
@@ -72,8 +72,8 @@ groups:
         annotations:
           summary: A follower has been lagging for 15 minutes, currently by {{ $value }} log entries.
 
-      - alert: LedgerMemberSilent
-        expr: sum by (namespace, job) (ledger_raft_silent_members) > 0
+      - alert: LedgerMemberUnresponsive
+        expr: sum by (namespace, job) (ledger_raft_unresponsive_members) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -90,12 +90,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} shards have fewer voters than the replication factor. Do not stop or replace any node."
-      - alert: LedgerShardDamaged
-        expr: min by (namespace, job, group) (ledger_replica_is_damaged) == 1
+      - alert: LedgerShardCorrupt
+        expr: min by (namespace, job, shard) (ledger_replica_is_corrupt) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Every replica of shard {{ $labels.group }} is corrupt. Back up its vaults.
+          summary: Every replica of shard {{ $labels.shard }} is corrupt. Back up its vaults.
 
       - alert: LedgerVaultsDiverged
         expr: vault_health:percent < 100
@@ -107,20 +107,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: More than 10% of the vaults have diverged. Repair them.
-      - alert: LedgerHistoriesDiffer
+      - alert: LedgerConflictingCheckpoints
         expr: ledger_signing_contradictions_total > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} detected conflicting histories of one log. Data may have been tampered with."
 
-      - alert: LedgerClockOff
-        expr: ledger_clock_is_off == 1
+      - alert: LedgerClockSkew
+        expr: ledger_clock_skew_exceeded == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The clock of {{ $labels.instance }} is skewed, so the node is ineligible for leadership. Fix NTP.
       # Without this alert, nothing would fire while Prometheus cannot scrape the nodes.
-      - alert: LedgerNodeUnseen
+      - alert: LedgerNodeUnreachable
         expr: count by (namespace, job) (ledger_ready) < max by (namespace, job) (ledger_nodes) or absent(ledger_ready)
         for: 10m
         labels: {severity: warning}

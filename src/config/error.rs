@@ -17,7 +17,9 @@ pub enum ConfigError {
         /// The most similar known key.
         suggestion: Option<String>,
     },
-    #[error("{name} was renamed to {replacement}; see `ledger --help` for the values that it accepts")]
+    #[error(
+        "{name} was renamed to {replacement}; see `ledger --help` for the values that it accepts"
+    )]
     Renamed { name: String, replacement: &'static str },
     #[error("invalid value `{value}` for {flag} (from the {origin}): {reason}")]
     BadValue { flag: &'static str, value: String, origin: Origin, reason: String },

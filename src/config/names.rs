@@ -115,7 +115,11 @@ fn is_service_link(name: &str, value: &str) -> bool {
         || port.starts_with(|first: char| first.is_ascii_digit())
 }
 
-pub(super) fn unknown(key: String, origin: Origin, name: fn(&Setting) -> &'static str) -> ConfigError {
+pub(super) fn unknown(
+    key: String,
+    origin: Origin,
+    name: fn(&Setting) -> &'static str,
+) -> ConfigError {
     let suggestion = nearest(&key, name)
         .map(|name| if origin == Origin::File { name.replace('-', "_") } else { name.to_owned() });
     ConfigError::UnknownKey { key, origin, suggestion }

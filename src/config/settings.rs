@@ -23,7 +23,9 @@ use super::parse::{
     address, checked_name, driver_mode, flag, log_format, node_name, number, optional, or_default,
     or_word, path, signature_threshold, threads, word_as_zero,
 };
-use super::units::{CENTURY, DAY, MILLISECOND, SECOND, duration, format_size, memory_size, rate, size};
+use super::units::{
+    CENTURY, DAY, MILLISECOND, SECOND, duration, format_size, memory_size, rate, size,
+};
 use super::{ConfigError, Machine, RawConfig};
 
 /// A setting, as documented for users.

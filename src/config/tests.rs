@@ -187,7 +187,10 @@ fn words_disable_features_and_zero_is_rejected() {
     ];
     let config = configured(&words).expect("valid");
     let Config { expiry_interval, clock_skew_max, checkpoint_interval, ready_wait, .. } = config;
-    assert_eq!([expiry_interval, clock_skew_max, checkpoint_interval, ready_wait], [Duration::ZERO; 4]);
+    assert_eq!(
+        [expiry_interval, clock_skew_max, checkpoint_interval, ready_wait],
+        [Duration::ZERO; 4]
+    );
     assert_eq!((config.namespace_operations_per_second, config.scrub_bytes_per_second), (0, 0));
     assert_eq!((config.split_writes, config.history_blocks), (None, None));
     for (flag, word) in words {
@@ -202,9 +205,14 @@ fn words_disable_features_and_zero_is_rejected() {
 fn effective_values_include_derived_defaults_and_parse_back() {
     let config = configured(&[]).expect("valid");
     let values: Vec<_> = SETTINGS.iter().map(|setting| config.effective_value(setting)).collect();
-    let flags: Vec<_> =
-        SETTINGS.iter().zip(&values).map(|(setting, value)| (setting.flag, value.as_str())).collect();
-    for expected in [("block-cache-size", "984MiB"), ("advertise-addr", "host:50051"), ("tls-dir", "")] {
+    let flags: Vec<_> = SETTINGS
+        .iter()
+        .zip(&values)
+        .map(|(setting, value)| (setting.flag, value.as_str()))
+        .collect();
+    for expected in
+        [("block-cache-size", "984MiB"), ("advertise-addr", "host:50051"), ("tls-dir", "")]
+    {
         assert!(flags.contains(&expected), "{expected:?} is not in {flags:?}");
     }
     assert_eq!(configured(&flags).expect("valid").tree_cache_bytes, config.tree_cache_bytes);

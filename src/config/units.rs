@@ -21,8 +21,11 @@ pub(super) fn duration(text: &str, min: Duration, max: Duration) -> Result<Durat
         Some(value) if value.subsec_nanos() % 1_000_000 == 0 => Ok(value),
         Some(_) => Err("expected a whole number of milliseconds".to_owned()),
         None => {
-            let [example, min, max] = [(30 * SECOND).clamp(min, max), min, max].map(format_duration);
-            Err(format!("expected a duration with a unit, such as `{example}`, from {min} to {max}"))
+            let [example, min, max] =
+                [(30 * SECOND).clamp(min, max), min, max].map(format_duration);
+            Err(format!(
+                "expected a duration with a unit, such as `{example}`, from {min} to {max}"
+            ))
         }
     }
 }
@@ -30,7 +33,9 @@ pub(super) fn duration(text: &str, min: Duration, max: Duration) -> Result<Durat
 /// Parses a size from `min` bytes to 1 TiB, and returns it in bytes.
 pub(super) fn size<T: TryFrom<u64>>(text: &str, min: u64) -> Result<T, String> {
     let bytes = bytes_from(text, min).and_then(|bytes| T::try_from(bytes).ok());
-    bytes.ok_or_else(|| format!("expected a size such as `64MiB`, from {} to 1TiB", format_size(min)))
+    bytes.ok_or_else(|| {
+        format!("expected a size such as `64MiB`, from {} to 1TiB", format_size(min))
+    })
 }
 
 /// Parses the size of a cache or another memory budget, which is at least 1 MiB.
@@ -78,7 +83,9 @@ mod tests {
 
     #[test]
     fn size_accepts_binary_and_decimal_units() {
-        for (text, bytes) in [("64MiB", 64 * MIB), ("1Gi", GIB), ("2MB", 2_000_000), ("1048576", MIB)] {
+        for (text, bytes) in
+            [("64MiB", 64 * MIB), ("1Gi", GIB), ("2MB", 2_000_000), ("1048576", MIB)]
+        {
             assert_eq!(memory_size(text), Ok(bytes), "{text}");
         }
         for text in ["", "64", "-1MiB", "2TiB", "99999999999EiB", "1MiB/s", "large"] {

@@ -26,7 +26,7 @@ impl NodeSlot {
             [(env!("CARGO_PKG_VERSION"), 1.0)],
         );
         set.read_counter(
-            "ledger_messages_refused_total",
+            "ledger_messages_rejected_total",
             "Messages rejected before decoding because they have too many elements.",
             ledger_proto::method::refused_messages(),
         );
@@ -75,11 +75,13 @@ impl NodeValues<'_> {
             "Bytes of Raft messages queued for the node's shards.",
             |node| node.shards.bytes_in_flight().1 as f64,
         );
-        self.gauge("ledger_access_is_closed", "1 if authorization is enabled, else 0.", |node| {
-            f64::from(u8::from(!node.directory.copy.is_open()))
-        });
+        self.gauge(
+            "ledger_authorization_enabled",
+            "1 if authorization is enabled, else 0.",
+            |node| f64::from(u8::from(!node.directory.copy.is_open())),
+        );
         self.counter(
-            "ledger_rate_limited_total",
+            "ledger_requests_rate_limited_total",
             "Requests rejected because their namespace exceeded a limit on this node.",
             |node| node.admission.refused(),
         );
@@ -107,7 +109,7 @@ impl NodeValues<'_> {
             |node| node.peers.registry().unknown_peers_count() as f64,
         );
         self.gauge(
-            "ledger_clock_is_off",
+            "ledger_clock_skew_exceeded",
             "1 if this node's clock is skewed relative to a majority of nodes, else 0.",
             |node| f64::from(node.peers.clocks().is_off()),
         );
@@ -122,7 +124,7 @@ impl NodeValues<'_> {
         let obstacles = self.node.map(|node| node.eligibility.obstacles()).unwrap_or_default();
         let is_there = |obstacle| f64::from(obstacles.contains(&obstacle));
         self.set.read_gauges(
-            "ledger_leadership_obstacle",
+            "ledger_leadership_ineligible",
             "1 if the node is ineligible for leadership for this reason, else 0.",
             "reason",
             Obstacle::NAMES.map(|(obstacle, name)| (name, is_there(obstacle))),
@@ -133,7 +135,7 @@ impl NodeValues<'_> {
         let diverged = self.node.map_or(0, |node| node.signing.quarantine.count());
         self.set.read_gauges(
             "vault_health",
-            "Vaults of this node's shards by whether they agree with their other replicas.",
+            "Vaults of this node's shards, by whether their state has diverged from the other replicas.",
             "state",
             [
                 ("diverged", diverged as f64),

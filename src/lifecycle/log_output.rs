@@ -23,7 +23,7 @@ static PROCESS_OUTPUT: OnceLock<LogOutput> = OnceLock::new();
 /// Lines that could not be written.
 pub static LINES_LOST: LazyLock<IntCounter> = LazyLock::new(|| {
     let help = "Log lines that were dropped because they could not be written.";
-    IntCounter::new("ledger_log_lines_lost_total", help).expect("the name is legal")
+    IntCounter::new("ledger_log_lines_dropped_total", help).expect("the name is legal")
 });
 
 enum Message {

@@ -143,7 +143,7 @@ async fn authorization_enforces_grants() {
         }
         assert_eq!(server.http_get("/readyz").await.unwrap().0, 200);
     }
-    assert!(cluster.metric(0, "ledger_access_is_closed").await > 0.0);
+    assert!(cluster.metric(0, "ledger_authorization_enabled").await > 0.0);
     assert_writer_is_limited_to_its_vault(&cluster, own, other).await;
     assert_client_certificates_authenticate(&cluster, &directory, own, other).await;
 
@@ -208,7 +208,7 @@ async fn restarted_node_rejects_clients_until_it_learns_the_access_mode() {
     eventually("the node does not trust its stale metadata", refused).await;
     (0..2).for_each(|number| cluster.servers[number].resume().unwrap());
     cluster.assert_ready().await;
-    assert!(cluster.metric(2, "ledger_access_is_closed").await > 0.0);
+    assert!(cluster.metric(2, "ledger_authorization_enabled").await > 0.0);
 }
 
 /// Asserts that a writer can write only to its own vault, including through forwarding and streams.

@@ -55,12 +55,12 @@ async fn element_bomb_is_rejected_before_decoding() {
     let grown = peak_bytes(server) - before;
     assert!(grown < 128 * MIB, "{} MiB for {} bytes", grown / MIB, bomb(5).len());
     honest.assert_served(HONEST_LATENCY_MAX).await;
-    assert!(cluster.metric(0, "ledger_messages_refused_total").await >= 18.0);
+    assert!(cluster.metric(0, "ledger_messages_rejected_total").await >= 18.0);
 }
 
 /// Bytes of a node's memory that client requests occupy.
 async fn held_bytes(cluster: &Cluster) -> u64 {
-    cluster.metric(0, "ledger_request_memory_bytes{of=\"clients\"}").await as u64
+    cluster.metric(0, "ledger_request_memory_bytes{pool=\"clients\"}").await as u64
 }
 
 async fn assert_memory_released(cluster: &Cluster) {
@@ -109,8 +109,9 @@ async fn incomplete_request_bodies_have_bounded_memory_and_time_out() {
     drop(attacks);
     assert_memory_released(&cluster).await;
     for listener in ["grpc", "http"] {
-        let name =
-            format!("ledger_connections_closed_total{{listener=\"{listener}\",why=\"silent\"}}");
+        let name = format!(
+            "ledger_connections_closed_total{{listener=\"{listener}\",reason=\"handshake_timeout\"}}"
+        );
         cluster.wait_metric(0, &name, |closed| closed >= SILENT as f64).await;
     }
 }
@@ -203,7 +204,7 @@ async fn idle_connection_flood_does_not_starve_store_or_clients() {
     assert!(open <= places as f64, "{open} of {places}");
     for listener in ["grpc", "http"] {
         let name =
-            format!("ledger_connections_closed_total{{listener=\"{listener}\",why=\"idle\"}}");
+            format!("ledger_connections_closed_total{{listener=\"{listener}\",reason=\"idle\"}}");
         assert!(metric(&text, &name).unwrap() > 100.0, "{name}");
     }
 }

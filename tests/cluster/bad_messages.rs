@@ -155,9 +155,10 @@ async fn forged_raft_messages_from_non_member_are_rejected() {
     for (number, server) in cluster.servers.iter().enumerate() {
         let refused = eventually("the node counts the rejected messages", async || {
             let (_, text) = server.http_get("/metrics").await.map_err(|error| error.to_string())?;
-            let name = "ledger_raft_messages_refused_total";
-            let count = |why| metric(&text, &format!("{name}{{why=\"{why}\"}}")).unwrap_or(0.0);
-            let counts = ["sender", "stranger", "malformed"].map(count);
+            let name = "ledger_raft_messages_rejected_total";
+            let count =
+                |reason| metric(&text, &format!("{name}{{reason=\"{reason}\"}}")).unwrap_or(0.0);
+            let counts = ["wrong_sender", "unknown_peer", "malformed"].map(count);
             if counts[0] >= 4.0 && counts[2] >= 2.0 {
                 Ok(counts)
             } else {
@@ -276,7 +277,7 @@ mod wire {
             Damage { text: key.as_bytes(), at: -1, bit: 0x40 },
         ] {
             for (number, cable) in (1..).zip(&cables) {
-                let noticed = || cluster.metric(number, "ledger_peer_messages_damaged_total");
+                let noticed = || cluster.metric(number, "ledger_peer_messages_corrupt_total");
                 let before = noticed().await;
                 // A corrupted byte may be lost with its connection, so repeat until one is detected.
                 eventually("the corruption is detected", async || {
@@ -327,7 +328,7 @@ mod wire {
         }
         let mut noticed = 0.0;
         for number in 0..3 {
-            let name = "ledger_requests_refused_total{why=\"damaged\"}";
+            let name = "ledger_requests_rejected_total{reason=\"checksum_mismatch\"}";
             noticed += cluster.metric(number, name).await;
         }
         assert_eq!(noticed, 2.0);

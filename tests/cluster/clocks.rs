@@ -66,7 +66,7 @@ async fn clock_skew_removes_leadership_until_corrected() {
     let says_so = |(code, line): &(u16, String)| *code == 503 && line.contains("skewed");
     until("the node reports its clock skew", || probed(&cluster, VICTIM), says_so).await;
     wait_leading(&victim, false).await;
-    assert_eq!(cluster.metric(VICTIM, "ledger_clock_is_off").await, 1.0);
+    assert_eq!(cluster.metric(VICTIM, "ledger_clock_skew_exceeded").await, 1.0);
     let text = cluster.metrics(VICTIM).await;
     let skews = text.lines().filter(|line| line.starts_with("ledger_clock_skew_seconds{"));
     let skews: Vec<f64> =
@@ -77,7 +77,7 @@ async fn clock_skew_removes_leadership_until_corrected() {
     for number in [1, 2] {
         let (code, line) = probed(&cluster, number).await;
         assert_eq!(code, 200, "{line}");
-        assert_eq!(cluster.metric(number, "ledger_clock_is_off").await, 0.0);
+        assert_eq!(cluster.metric(number, "ledger_clock_skew_exceeded").await, 0.0);
     }
     // A vault without earlier writes gets no time from the future.
     let fresh = cluster.vaults("clocks-fresh", 8).await;
@@ -97,7 +97,7 @@ async fn clock_skew_removes_leadership_until_corrected() {
     until("the node is ready again", || probed(&cluster, VICTIM), |(code, _)| *code == 200).await;
     wait_leading(&victim, true).await;
     other.put(vaults[0], "after", b"1").await.unwrap();
-    assert_eq!(cluster.metric(VICTIM, "ledger_clock_is_off").await, 0.0);
+    assert_eq!(cluster.metric(VICTIM, "ledger_clock_skew_exceeded").await, 0.0);
 }
 
 /// The transaction ID and height from the response to a write.
@@ -127,7 +127,7 @@ async fn clock_jump_between_retries_preserves_deduplication() {
         let is_off = async || {
             // The node commits some of these writes before it detects the skew.
             written(&node, &write_request(vault, vec![set("other", b"1")])).await;
-            cluster.metric(VICTIM, "ledger_clock_is_off").await
+            cluster.metric(VICTIM, "ledger_clock_skew_exceeded").await
         };
         until("the node's clock is wrong", is_off, |is_off| *is_off == 1.0).await;
         assert_eq!(written(&node, &transfer).await, first, "{name}: a retry while it is wrong");
@@ -141,7 +141,7 @@ async fn clock_jump_between_retries_preserves_deduplication() {
                 "{name}: the entity expired early"
             );
         }
-        cluster.wait_metric(VICTIM, "ledger_clock_is_off", |is_off| is_off == 0.0).await;
+        cluster.wait_metric(VICTIM, "ledger_clock_skew_exceeded", |is_off| is_off == 0.0).await;
     }
 }
 

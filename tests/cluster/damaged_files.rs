@@ -71,7 +71,7 @@ fn flip(data_dir: &Path, family: &str, value: &[u8]) -> usize {
 async fn wait_rebuilt(cluster: &Cluster, number: usize) {
     let counts = async || {
         let rebuilt = cluster.metric(number, "ledger_replicas_rebuilt_total").await;
-        (rebuilt, cluster.metric(number, "ledger_replicas_damaged").await)
+        (rebuilt, cluster.metric(number, "ledger_replicas_corrupt").await)
     };
     until("the corrupt replica is rebuilt", counts, |one| one.0 > 0.0 && one.1 == 0.0).await;
 }
@@ -203,7 +203,7 @@ async fn descriptor_exhaustion_stalls_shards_without_marking_corruption() {
     points.set("").await;
     cluster.servers[0].wait_ready(READY_TIMEOUT).await.unwrap();
     assert_alike(&cluster, &vaults).await;
-    for name in ["ledger_replicas_damaged", "ledger_replicas_rebuilt_total"] {
+    for name in ["ledger_replicas_corrupt", "ledger_replicas_rebuilt_total"] {
         assert_eq!(cluster.metric(0, name).await, 0.0, "{name}");
     }
 }

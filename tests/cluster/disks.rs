@@ -218,7 +218,7 @@ async fn slow_disk_transfers_leadership() {
     };
     until("the node leads nothing", led_after_writes, |led| *led == Ok(0)).await.unwrap();
     let text = cluster.metrics(victim).await;
-    assert!(text.contains("ledger_leadership_obstacle{reason=\"slow_disk\"} 1"), "{text}");
+    assert!(text.contains("ledger_leadership_ineligible{reason=\"slow_disk\"} 1"), "{text}");
     // Leadership does not return, although this node is the preferred leader of some shards.
     for vault in vaults.iter().cycle().take(40) {
         cluster.node((victim + 1) % 3).put_with_retry(*vault, "key", b"value").await;

@@ -428,7 +428,7 @@ mod held {
         assert!(read >= at_once && !refused.is_empty(), "{read} {refused:?}");
         let limit = "past_reads_per_namespace_max";
         refused.iter().for_each(|status| assert_limited(status, "OVERLOADED", limit, at_once));
-        let counted = cluster.metric(0, "ledger_rate_limited_total").await;
+        let counted = cluster.metric(0, "ledger_requests_rate_limited_total").await;
         assert!(counted >= refused.len() as f64, "{counted} of {}", refused.len());
         // The busy namespace is charged for the time that its reads took; the other one is not.
         points.set("").await;

@@ -63,12 +63,12 @@ async fn assert_stream_is_rate_limited(node: &Node, vault: VaultRef) {
 async fn assert_counts(cluster: &Cluster, number: usize, vault: VaultRef) -> f64 {
     let node = cluster.node(number);
     spend(&node, vault).await;
-    let before = cluster.metric(number, "ledger_rate_limited_total").await;
+    let before = cluster.metric(number, "ledger_requests_rate_limited_total").await;
     assert_rate_limited(&node.put(vault, "a", b"1").await.unwrap_err(), vault);
     assert_rate_limited(&node.read(vault, "a").await.unwrap_err(), vault);
     assert_rate_limited(&verified(&node, vault).await.unwrap_err(), vault);
     assert_stream_is_rate_limited(&node, vault).await;
-    let limited = cluster.metric(number, "ledger_rate_limited_total").await;
+    let limited = cluster.metric(number, "ledger_requests_rate_limited_total").await;
     assert_eq!(limited, before + 4.0);
     limited
 }
@@ -110,7 +110,7 @@ async fn rate_limit_applies_per_namespace_with_retry_delay() {
     node.put(busy, "a", b"4").await.unwrap();
     assert_eq!(node.read(busy, "a").await.unwrap().as_deref(), Some(&b"4"[..]));
     verified(&node, busy).await.unwrap();
-    assert_eq!(cluster.metric(leading, "ledger_rate_limited_total").await, limited);
+    assert_eq!(cluster.metric(leading, "ledger_requests_rate_limited_total").await, limited);
 }
 
 fn chunk(number: u64) -> v1::ImportBulkRequest {
@@ -164,7 +164,7 @@ async fn rate_limit_throttles_import_without_rejecting_it() {
         assert!(taken >= least, "the import finished in only {taken:?}");
     }
     for number in 0..3 {
-        assert_eq!(cluster.metric(number, "ledger_rate_limited_total").await, 0.0);
+        assert_eq!(cluster.metric(number, "ledger_requests_rate_limited_total").await, 0.0);
     }
 }
 

@@ -7,7 +7,7 @@ use std::process::Command;
 use super::harness::*;
 
 const LAST: usize = 2;
-const LOST: &str = "ledger_log_lines_lost_total";
+const LOST: &str = "ledger_log_lines_dropped_total";
 
 /// Restarts the last node with its log going to `output`.
 async fn log_to(cluster: &mut Cluster, output: PathBuf) {

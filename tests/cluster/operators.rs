@@ -87,7 +87,7 @@ async fn stepdown_transfers_leadership(cluster: &Cluster, operator: &Operator) {
     let status = cluster.node(leader).status().await.unwrap();
     assert_eq!(status.node.unwrap().leaders_count, 0);
     let metrics = cluster.metrics(leader).await;
-    assert!(metrics.contains("ledger_leadership_obstacle{reason=\"stepped_down\"} 1"));
+    assert!(metrics.contains("ledger_leadership_ineligible{reason=\"stepped_down\"} 1"));
     let again = operator.says(&format!("ledger-admin stepdown --node {leader}"), 0);
     assert!(again.contains("leads none"), "{again}");
     let (code, _, complaint) = operator.runs("ledger-admin stepdown --node 7");

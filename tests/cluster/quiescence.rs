@@ -11,7 +11,7 @@ const RECEIVED: &str = "ledger_raft_messages_received_total";
 
 async fn wait_quiesced(cluster: &Cluster, nodes: &[usize]) {
     for &node in nodes {
-        cluster.wait_metric(node, "ledger_groups_quiesced", |count| count == SHARDS as f64).await;
+        cluster.wait_metric(node, "ledger_replicas_quiesced", |count| count == SHARDS as f64).await;
     }
 }
 
@@ -54,7 +54,7 @@ async fn quiesced_shards_send_no_heartbeats_fail_over_and_end_watches() {
     assert_why(&end_of(blocks).await, Code::Unavailable, "NO_QUORUM");
     wait_quiesced(&cluster, &others).await;
     let silent = async || {
-        let name = "ledger_raft_silent_members";
+        let name = "ledger_raft_unresponsive_members";
         cluster.metric(others[0], name).await + cluster.metric(others[1], name).await
     };
     until("every leader reports the node as unresponsive", silent, |count| *count > SHARDS as f64)
@@ -69,5 +69,5 @@ async fn quiesced_shards_send_no_heartbeats_fail_over_and_end_watches() {
 async fn bootstrap_resumes_until_all_shards_exist_and_quiesce() {
     // One more than a single command creates.
     let cluster = Cluster::start_with(1, &[("LEDGER_SHARDS", "1025")]).await;
-    cluster.wait_metric(0, "ledger_groups_quiesced", |count| count == 1025.0).await;
+    cluster.wait_metric(0, "ledger_replicas_quiesced", |count| count == 1025.0).await;
 }

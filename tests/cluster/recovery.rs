@@ -16,8 +16,11 @@ pub(crate) const SHARD: u64 = 1;
 /// Entries that a shard keeps in the tests that truncate the log.
 const ENTRIES_MAX: u64 = 200;
 /// One data shard with a very short log, and a short tick for fast elections.
-pub(crate) const SHORT_LOG: [(&str, &str); 3] =
-    [("LEDGER_RAFT_LOG_MAX_ENTRIES", "200"), ("LEDGER_SHARDS", "1"), ("LEDGER_TICK_INTERVAL", "20ms")];
+pub(crate) const SHORT_LOG: [(&str, &str); 3] = [
+    ("LEDGER_RAFT_LOG_MAX_ENTRIES", "200"),
+    ("LEDGER_SHARDS", "1"),
+    ("LEDGER_TICK_INTERVAL", "20ms"),
+];
 /// Default deadline of a client that sets none.
 const CLIENT_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -136,7 +139,7 @@ async fn lagging_replica_catches_up_from_log() {
     assert_held(&cluster.replicas(), &acknowledged).await;
     for number in 0..3 {
         let installed = cluster.metric(number, "ledger_snapshots_installed_total").await;
-        let cut = cluster.metric(number, "ledger_snapshots_cut_total").await;
+        let cut = cluster.metric(number, "ledger_snapshots_created_total").await;
         assert_eq!((installed, cut), (0.0, 0.0), "node {number} used a snapshot");
     }
 }
@@ -221,7 +224,7 @@ async fn snapshot_transfer_survives_sender_kill() {
     let received = async || {
         let key = format!("small-{}", written.len());
         client.write(vault, vec![set(&key, b"1")]).await.unwrap();
-        cluster.metric(AWAY, "ledger_snapshot_bytes_received_total").await
+        cluster.metric(AWAY, "ledger_snapshot_received_bytes_total").await
     };
     until("part of the snapshot has arrived", received, |received| *received > 0.0).await;
     let shards = cluster.node(AWAY).shards().await.unwrap();

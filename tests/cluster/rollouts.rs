@@ -113,7 +113,8 @@ async fn replica_is_restored_under_heavy_write_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shard_without_quorum_does_not_block_vault_creation_elsewhere() {
-    let cluster = Cluster::start_with(5, &[("LEDGER_SHARDS", "5"), ("LEDGER_TICK_INTERVAL", "20ms")]).await;
+    let cluster =
+        Cluster::start_with(5, &[("LEDGER_SHARDS", "5"), ("LEDGER_TICK_INTERVAL", "20ms")]).await;
     let client = cluster.client().await;
     let namespace = client.ensure_namespace("elsewhere").await.unwrap();
     // Give every shard a vault and a leader, so that the other nodes have a cached leader for it.

@@ -146,7 +146,7 @@ async fn health_reflection_limits_and_status_are_served() {
         let (_, text) = server.http_get("/metrics").await.unwrap();
         assert_eq!(metric(&text, "ledger_ready"), Some(1.0));
         for name in ["ledger_raft_term", "ledger_raft_commit_index", "ledger_raft_applied_index"] {
-            assert!(metric(&text, &format!("{name}{{group=\"0\"}}")).is_some(), "{name}");
+            assert!(metric(&text, &format!("{name}{{shard=\"0\"}}")).is_some(), "{name}");
         }
         for name in ["ledger_blocks_total", "ledger_storage_bytes"] {
             assert!(metric(&text, name).is_some_and(|value| value > 0.0), "{name}");

@@ -36,8 +36,8 @@ fn open_files(server: &Server, wanted: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
 
 /// Number of syncs that several shards waited for.
 async fn shared_syncs(cluster: &Cluster, number: usize) -> f64 {
-    let all = cluster.metric(number, "ledger_raft_groups_per_sync_count").await;
-    all - cluster.metric(number, "ledger_raft_groups_per_sync_bucket{le=\"1\"}").await
+    let all = cluster.metric(number, "ledger_raft_shards_per_sync_count").await;
+    all - cluster.metric(number, "ledger_raft_shards_per_sync_bucket{le=\"1\"}").await
 }
 
 async fn shares_syncs_under_load(cluster: &Cluster, client: &Client) {
@@ -66,7 +66,7 @@ async fn shards_of_a_node_share_one_store_and_sync() {
     for (number, server) in cluster.servers.iter().enumerate() {
         let data = &server.spec().data_dir;
         let text = cluster.metrics(number).await;
-        let shards = text.matches("\nledger_raft_applied_index{group=").count();
+        let shards = text.matches("\nledger_raft_applied_index{shard=").count();
         assert!(shards > 8, "{shards} shards");
         let status = client.status_of(&server.address()).await.unwrap();
         assert_eq!(status.groups.len() + usize::from(status.system.is_some()), shards);

@@ -252,7 +252,7 @@ async fn join_rejects_stolen_identity_and_is_rate_limited() {
     }
     let cluster = Cluster::start(3).await;
     // Without a join secret any node may join, and the cluster reports that.
-    assert_eq!(cluster.metric(0, "ledger_join_is_open").await, 1.0);
+    assert_eq!(cluster.metric(0, "ledger_unauthenticated_join_enabled").await, 1.0);
     let log = std::fs::read_to_string(&cluster.servers[0].spec().log_file).unwrap();
     assert!(log.contains("no join secret is set"), "{log}");
     // `_system` is ready once it has accepted a write.
@@ -309,7 +309,7 @@ async fn join_secret_is_required_to_replace_lost_node() {
     };
     let environment = [("LEDGER_JOIN_SECRET_FILE", &*file("ours", SECRET))];
     let mut cluster = Cluster::start_with(3, &environment).await;
-    assert!(cluster.metric(0, "ledger_join_is_open").await < 1.0);
+    assert!(cluster.metric(0, "ledger_unauthenticated_join_enabled").await < 1.0);
     let vault = cluster.vaults("closed", 1).await[0];
     cluster.servers[2].kill();
 

@@ -154,7 +154,8 @@ fn stop_messages(set: &Value, settings: &[Setting]) -> Vec<String> {
     let wait_s = humantime::parse_duration(&timeout).map_or(0, |timeout| timeout.as_secs());
     let mut messages = Vec::new();
     if text(set, &["spec", "template", "spec", period]).parse::<u64>() != Ok(wait_s + STOP_TIME_S) {
-        messages.push(format!("{period} must be LEDGER_SHUTDOWN_DRAIN_TIMEOUT plus {STOP_TIME_S} s"));
+        messages
+            .push(format!("{period} must be LEDGER_SHUTDOWN_DRAIN_TIMEOUT plus {STOP_TIME_S} s"));
     }
     for probe in ["startupProbe", "livenessProbe"] {
         if text(container, &[probe, period]).parse::<u64>() != Ok(STOP_TIME_S) {

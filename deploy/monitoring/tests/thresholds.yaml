@@ -42,17 +42,17 @@ tests:
   - name: a follower that stays a little behind, and one cluster without a leader beside one that has it
     interval: 1m
     input_series:
-      - series: 'ledger_raft_replication_lag_entries{group="1", job="fine"}'
+      - series: 'ledger_raft_replication_lag_entries{shard="1", job="fine"}'
         values: '50+0x30'
-      - series: 'ledger_raft_replication_lag_entries{group="1", job="behind"}'
+      - series: 'ledger_raft_replication_lag_entries{shard="1", job="behind"}'
         values: '51+0x30'
-      - series: 'ledger_raft_replication_lag_entries{group="1", job="further"}'
+      - series: 'ledger_raft_replication_lag_entries{shard="1", job="further"}'
         values: '101+0x30'
-      - series: 'ledger_raft_replication_lag_entries{group="1", job="recovering"}'
+      - series: 'ledger_raft_replication_lag_entries{shard="1", job="recovering"}'
         values: '5000-500x10 0+0x19'
-      - series: 'ledger_raft_has_leader{group="1", job="fine"}'
+      - series: 'ledger_raft_has_leader{shard="1", job="fine"}'
         values: '1+0x30'
-      - series: 'ledger_raft_has_leader{group="1", job="behind"}'
+      - series: 'ledger_raft_has_leader{shard="1", job="behind"}'
         values: '0+0x30'
     promql_expr_test:
       - expr: count by (alertname, severity, job) (ALERTS{alertstate="firing", job!=""})
@@ -80,34 +80,34 @@ tests:
         values: '2+0x90'
       - series: 'ledger_signing_contradictions_total{instance="0", job="one"}'
         values: '0 1+0x89'
-      - series: 'ledger_replica_is_damaged{group="1", instance="0", job="one"}'
+      - series: 'ledger_replica_is_corrupt{shard="1", instance="0", job="one"}'
         values: '1+0x90'
-      - series: 'ledger_replica_is_damaged{group="1", instance="1", job="one"}'
+      - series: 'ledger_replica_is_corrupt{shard="1", instance="1", job="one"}'
         values: '0+0x90'
-      - series: 'ledger_replica_is_damaged{group="2", instance="0", job="one"}'
+      - series: 'ledger_replica_is_corrupt{shard="2", instance="0", job="one"}'
         values: '1+0x90'
-      - series: 'ledger_replica_is_damaged{group="2", instance="1", job="one"}'
+      - series: 'ledger_replica_is_corrupt{shard="2", instance="1", job="one"}'
         values: '1+0x90'
       - series: 'ledger_replicas_missing{instance="0", job="one"}'
         values: '1+0x90'
-      - series: 'ledger_clock_is_off{instance="0", job="one"}'
+      - series: 'ledger_clock_skew_exceeded{instance="0", job="one"}'
         values: '1+0x90'
     promql_expr_test:
-      - expr: count by (alertname, severity, job, group) (ALERTS{alertstate="firing", job!=""})
+      - expr: count by (alertname, severity, job, shard) (ALERTS{alertstate="firing", job!=""})
         eval_time: 2m
         exp_samples:
           - {labels: '{alertname="LedgerVaultsDiverged", severity="warning", job="one"}', value: 1}
           - {labels: '{alertname="LedgerVaultsDiverged", severity="warning", job="many"}', value: 1}
           - {labels: '{alertname="LedgerVaultsDiverged", severity="critical", job="many"}', value: 1}
-          - {labels: '{alertname="LedgerHistoriesDiffer", severity="critical", job="one"}', value: 1}
-      - expr: count by (alertname, severity, job, group) (ALERTS{alertstate="firing", job="one"})
+          - {labels: '{alertname="LedgerConflictingCheckpoints", severity="critical", job="one"}', value: 1}
+      - expr: count by (alertname, severity, job, shard) (ALERTS{alertstate="firing", job="one"})
         eval_time: 70m
         exp_samples:
           - {labels: '{alertname="LedgerVaultsDiverged", severity="warning", job="one"}', value: 1}
-          - {labels: '{alertname="LedgerHistoriesDiffer", severity="critical", job="one"}', value: 1}
-          - {labels: '{alertname="LedgerShardDamaged", severity="critical", job="one", group="2"}', value: 1}
+          - {labels: '{alertname="LedgerConflictingCheckpoints", severity="critical", job="one"}', value: 1}
+          - {labels: '{alertname="LedgerShardCorrupt", severity="critical", job="one", shard="2"}', value: 1}
           - {labels: '{alertname="LedgerReplicaMissing", severity="warning", job="one"}', value: 1}
-          - {labels: '{alertname="LedgerClockOff", severity="warning", job="one"}', value: 1}
+          - {labels: '{alertname="LedgerClockSkew", severity="warning", job="one"}', value: 1}
 
   - name: a survivor that is the only voter of its shards, on a disk without room
     interval: 1m
@@ -138,7 +138,7 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 15m
         exp_samples:
-          - {labels: '{alertname="LedgerNodeUnseen", job="some"}', value: 1}
+          - {labels: '{alertname="LedgerNodeUnreachable", job="some"}', value: 1}
 
   - name: Prometheus sees no node
     interval: 1m
@@ -146,4 +146,4 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 15m
         exp_samples:
-          - {labels: '{alertname="LedgerNodeUnseen"}', value: 1}
+          - {labels: '{alertname="LedgerNodeUnreachable"}', value: 1}

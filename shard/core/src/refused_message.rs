@@ -24,7 +24,8 @@ pub enum MessageFault {
 
 impl MessageFault {
     /// The metric labels of all kinds, indexed by [`MessageFault::number`].
-    pub const NAMES: [&'static str; 4] = ["sender", "stranger", "malformed", "entry"];
+    pub const NAMES: [&'static str; 4] =
+        ["wrong_sender", "unknown_peer", "malformed", "invalid_entry"];
 
     /// The kind's index in [`MessageFault::NAMES`].
     pub fn number(&self) -> usize {
