@@ -55,12 +55,12 @@ async fn element_bomb_is_rejected_before_decoding() {
     let grown = peak_bytes(server) - before;
     assert!(grown < 128 * MIB, "{} MiB for {} bytes", grown / MIB, bomb(5).len());
     honest.assert_served(HONEST_LATENCY_MAX).await;
-    assert!(cluster.metric(0, "ledger_messages_refused_total").await >= 18.0);
+    assert!(cluster.metric(0, "ledger_messages_rejected_total").await >= 18.0);
 }
 
 /// Bytes of a node's memory that client requests occupy.
 async fn held_bytes(cluster: &Cluster) -> u64 {
-    cluster.metric(0, "ledger_request_memory_bytes{of=\"clients\"}").await as u64
+    cluster.metric(0, "ledger_request_memory_bytes{pool=\"clients\"}").await as u64
 }
 
 async fn assert_memory_released(cluster: &Cluster) {
@@ -72,7 +72,7 @@ async fn incomplete_request_bodies_have_bounded_memory_and_time_out() {
     const MEMORY: u64 = 64 * MIB;
     const SILENT: usize = 10;
     let memory = MEMORY.to_string();
-    let cluster = Cluster::start_with(1, &[("LEDGER_REQUEST_MEMORY_BYTES", &memory)]).await;
+    let cluster = Cluster::start_with(1, &[("LEDGER_REQUEST_MEMORY_LIMIT", &memory)]).await;
     let vault = cluster.vaults("bodies", 1).await[0];
     let (server, address) = (&cluster.servers[0], cluster.servers[0].spec().grpc_addr);
     assert_eq!(cluster.node(0).info().await.request_memory_bytes_max, MEMORY);
@@ -109,8 +109,9 @@ async fn incomplete_request_bodies_have_bounded_memory_and_time_out() {
     drop(attacks);
     assert_memory_released(&cluster).await;
     for listener in ["grpc", "http"] {
-        let name =
-            format!("ledger_connections_closed_total{{listener=\"{listener}\",why=\"silent\"}}");
+        let name = format!(
+            "ledger_connections_closed_total{{listener=\"{listener}\",reason=\"handshake_timeout\"}}"
+        );
         cluster.wait_metric(0, &name, |closed| closed >= SILENT as f64).await;
     }
 }
@@ -119,7 +120,7 @@ async fn incomplete_request_bodies_have_bounded_memory_and_time_out() {
 async fn unread_responses_have_bounded_memory() {
     const MEMORY: u64 = 64 * MIB;
     let memory = MEMORY.to_string();
-    let cluster = Cluster::start_with(1, &[("LEDGER_REQUEST_MEMORY_BYTES", &memory)]).await;
+    let cluster = Cluster::start_with(1, &[("LEDGER_REQUEST_MEMORY_LIMIT", &memory)]).await;
     let vault = cluster.vaults("answers", 1).await[0];
     let keys: Vec<String> = (0..3).map(|number| format!("large/{number}")).collect();
     for key in &keys {
@@ -179,7 +180,7 @@ async fn restart_with_files(cluster: &mut Cluster, number: usize, files: usize) 
 async fn idle_connection_flood_does_not_starve_store_or_clients() {
     const FILES: usize = 256;
     // Small buffers, so that the store opens new files all the time.
-    let mut cluster = Cluster::start_with(3, &[("LEDGER_WRITE_BUFFER_BYTES", "1048576")]).await;
+    let mut cluster = Cluster::start_with(3, &[("LEDGER_WRITE_BUFFER_SIZE", "1MiB")]).await;
     let vault = cluster.vaults("crowds", 1).await[0];
     restart_with_files(&mut cluster, 0, FILES).await;
     let places = cluster.node(0).info().await.connections_max;
@@ -203,7 +204,7 @@ async fn idle_connection_flood_does_not_starve_store_or_clients() {
     assert!(open <= places as f64, "{open} of {places}");
     for listener in ["grpc", "http"] {
         let name =
-            format!("ledger_connections_closed_total{{listener=\"{listener}\",why=\"idle\"}}");
+            format!("ledger_connections_closed_total{{listener=\"{listener}\",reason=\"idle\"}}");
         assert!(metric(&text, &name).unwrap() > 100.0, "{name}");
     }
 }
@@ -280,7 +281,7 @@ mod unread {
     async fn unread_streams_have_bounded_memory_and_release_their_permits() {
         const MEMORY: u64 = 64 * MIB;
         let (memory, points) = (MEMORY.to_string(), Points::new());
-        let settings = [("LEDGER_REQUEST_MEMORY_BYTES", memory.as_str()), points.setting()];
+        let settings = [("LEDGER_REQUEST_MEMORY_LIMIT", memory.as_str()), points.setting()];
         let cluster = Cluster::start_with(1, &settings).await;
         let vault = cluster.vaults("unread", 1).await[0];
         for number in 0..VALUES {

@@ -71,7 +71,7 @@ fn flip(data_dir: &Path, family: &str, value: &[u8]) -> usize {
 async fn wait_rebuilt(cluster: &Cluster, number: usize) {
     let counts = async || {
         let rebuilt = cluster.metric(number, "ledger_replicas_rebuilt_total").await;
-        (rebuilt, cluster.metric(number, "ledger_replicas_damaged").await)
+        (rebuilt, cluster.metric(number, "ledger_replicas_corrupt").await)
     };
     until("the corrupt replica is rebuilt", counts, |one| one.0 > 0.0 && one.1 == 0.0).await;
 }
@@ -80,7 +80,7 @@ async fn wait_rebuilt(cluster: &Cluster, number: usize) {
 async fn sst_bit_flip_rebuilds_replica_without_restart() {
     // Disable scrubbing, so that the state machine, a reader or another node detects the corruption.
     let settings =
-        [("LEDGER_SHARDS", "2"), ("LEDGER_TICK_MS", "20"), ("LEDGER_SCRUB_BYTES_PER_SECOND", "0")];
+        [("LEDGER_SHARDS", "2"), ("LEDGER_TICK_INTERVAL", "20ms"), ("LEDGER_SCRUB_RATE", "off")];
     let (mut cluster, client, vaults) = written(&settings, 2).await;
     for (victim, family) in [(0, "latest"), (1, "raft")] {
         cluster.servers[victim].kill();
@@ -120,7 +120,7 @@ async fn sst_bit_flip_rebuilds_replica_without_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_corrupt_snapshot_source_transfers_leadership() {
-    let without_scrub = ("LEDGER_SCRUB_BYTES_PER_SECOND", "0");
+    let without_scrub = ("LEDGER_SCRUB_RATE", "off");
     let settings = [SHORT_SILENCE_TIMEOUT, SHORT_TICK, ("LEDGER_SHARDS", "1"), without_scrub];
     let (mut cluster, client, vaults) = written(&settings, 1).await;
     let leader = eventually("the preferred replica leads", || async {
@@ -203,7 +203,7 @@ async fn descriptor_exhaustion_stalls_shards_without_marking_corruption() {
     points.set("").await;
     cluster.servers[0].wait_ready(READY_TIMEOUT).await.unwrap();
     assert_alike(&cluster, &vaults).await;
-    for name in ["ledger_replicas_damaged", "ledger_replicas_rebuilt_total"] {
+    for name in ["ledger_replicas_corrupt", "ledger_replicas_rebuilt_total"] {
         assert_eq!(cluster.metric(0, name).await, 0.0, "{name}");
     }
 }
