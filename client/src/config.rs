@@ -147,13 +147,15 @@ impl ClientConfig {
             return refuse("retry.backoff_min must not exceed retry.backoff_max");
         }
         if self.trust == TrustSource::FirstUse && self.state_dir.is_none() {
-            return refuse("trust on first use needs state_dir to pin the trust bundle");
+            return Err(ClientError::StateDirRequired(
+                "trust on first use needs state_dir to pin the trust bundle",
+            ));
         }
         let verifies = matches!(self.trust, TrustSource::File(_) | TrustSource::Bundle(_));
         if verifies && self.state_dir.is_none() && !self.forgets_checkpoints {
-            return refuse(
+            return Err(ClientError::StateDirRequired(
                 "a trust file needs state_dir to store checkpoints; set forgets_checkpoints to keep them in memory only",
-            );
+            ));
         }
         Ok(())
     }

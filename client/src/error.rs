@@ -124,6 +124,12 @@ pub struct WriteRejection {
 pub enum ClientError {
     #[error("invalid configuration: {0}")]
     Config(String),
+    /// A node address is not of the form `HOST:PORT`.
+    #[error("invalid address {0:?}: expected HOST:PORT")]
+    InvalidAddress(String),
+    /// The trust source needs `ClientConfig::state_dir`, which is not set.
+    #[error("invalid configuration: {0}")]
+    StateDirRequired(&'static str),
     /// The request is invalid; it was not sent.
     #[error(transparent)]
     InvalidInput(#[from] InvalidInput),

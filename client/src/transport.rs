@@ -200,8 +200,7 @@ impl Transport {
         no_forward: bool,
     ) -> Result<R, ClientError> {
         let node = self.nodes().get_or_add(address);
-        let node =
-            node.ok_or_else(|| ClientError::Config(format!("invalid address {address:?}")))?;
+        let node = node.ok_or_else(|| ClientError::InvalidAddress(address.to_owned()))?;
         let limit = self.attempt_max.min(self.deadline);
         let attempt = node.call(method, request.encode_to_vec().into(), limit, no_forward);
         let outcome = tokio::time::timeout(limit, attempt).await.unwrap_or(Err(Failure::TimedOut));

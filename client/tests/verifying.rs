@@ -138,7 +138,10 @@ async fn trust_on_first_use_pins_bundle_and_rejects_others() {
     let error = reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await.unwrap_err();
     assert!(matches!(error, ClientError::NoTrust), "{error}");
     settings.trust = TrustSource::FirstUse;
-    assert!(matches!(Client::connect(settings.clone()).await, Err(ClientError::Config(_))));
+    assert!(matches!(
+        Client::connect(settings.clone()).await,
+        Err(ClientError::StateDirRequired(_))
+    ));
     settings.state_dir = Some(state.path().to_owned());
     let reader = Client::connect(settings.clone()).await.unwrap();
     reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await.unwrap();
@@ -188,7 +191,7 @@ async fn checkpoints_are_persisted_unless_disabled() {
     assert!(error.is_verification_failure(), "{error}");
     settings.state_dir = None;
     let error = read(&settings).await.unwrap_err();
-    assert!(matches!(&error, ClientError::Config(_)), "{error}");
+    assert!(matches!(&error, ClientError::StateDirRequired(_)), "{error}");
     assert!(error.to_string().contains("forgets_checkpoints"), "{error}");
     settings.forgets_checkpoints = true;
     assert_eq!(

@@ -207,7 +207,7 @@ impl Nodes {
                 return Err(ClientError::Config(missing));
             }
             let node = nodes.get_or_add(address);
-            node.ok_or_else(|| ClientError::Config(format!("invalid address {address:?}")))?;
+            node.ok_or_else(|| ClientError::InvalidAddress(address.clone()))?;
         }
         nodes.given = nodes.known.get_mut().in_order.len();
         Ok(nodes)
