@@ -15,12 +15,11 @@
 source "$(dirname "$0")/cluster.sh"
 
 behind() { # node: prints its lag in entries over all shards, relative to the highest commit index on any node
-    cli status --groups -o json | jq --arg name "node-$1" '
-        [.nodes[] | select(.reachable)] as $all
-        | ([$all[].groups[]] | group_by(.group) | map({key: (.[0].group | tostring), value: (map(.commit_index) | max)}) | from_entries) as $commits
-        | [$all[] | select(.name == $name) | .groups[]] as $here
+    cli status -o json | jq --arg name "node-$1" '
+        (.replicas | group_by(.shard) | map({key: (.[0].shard | tostring), value: (map(.commit_index) | max)}) | from_entries) as $commits
+        | [.replicas[] | select(.node == $name)] as $here
         | if ($here | length) < ($commits | length) then 999999
-          else [$here[] | $commits[.group | tostring] - .applied_index] | map(if . < 0 then 0 else . end) | add end'
+          else [$here[] | $commits[.shard | tostring] - .applied_index] | map(if . < 0 then 0 else . end) | add end'
 }
 caught_up() { # node, slack
     until [ "$(behind "$1")" -le "${2:-50}" ]; do sleep 0.2; done
@@ -103,7 +102,7 @@ groups() {
     local count="${1:-2000}" begin
     founders=1 members=1 extra=(LEDGER_SHARDS="$count")
     start_all
-    until [ "$(cli status -o json | jq .nodes[0].groups_count)" -gt "$count" ]; do sleep 1; done
+    until [ "$(cli status -o json | jq .nodes[0].shards)" -gt "$count" ]; do sleep 1; done
     echo "new: resident $(resident_mib 1) MiB, idle at $(idle_percent 1) % of a processor"
     local written
     written="$(load --op batch --batch 500 --value-bytes 64 --keys 62500 --clients 8 --duration 90s | jq .operations)"

@@ -2,6 +2,7 @@
 
 pub(crate) mod chunks;
 pub(crate) mod csv;
+pub(crate) mod fault;
 pub(crate) mod items;
 
 use std::io::{self, ErrorKind};

@@ -3,12 +3,12 @@
 
 use std::ffi::OsString;
 
+use clap::FromArgMatches as _;
 use clap::error::ErrorKind;
-use clap::{CommandFactory as _, FromArgMatches as _};
 use thiserror::Error;
 
 use crate::applicability::{Invocation, Unused};
-use crate::args::Arguments;
+use crate::commands::Arguments;
 use crate::grpcurl;
 
 /// Error for an invalid command line.
@@ -52,7 +52,7 @@ pub fn command_of(words: &[String]) -> Result<String, LineError> {
 
 /// Parses the arguments of `ledger-cli`, starting with the binary name.
 pub(crate) fn parse(words: impl Iterator<Item = OsString>) -> Result<CommandLine, clap::Error> {
-    let mut root = Arguments::command();
+    let mut root = Arguments::parser();
     let all = root.try_get_matches_from_mut(words)?;
     let (mut names, mut declared, mut matches) = (Vec::new(), &root, &all);
     while let Some((name, next)) = matches.subcommand() {

@@ -13,7 +13,7 @@ macro_rules! commands {
         pub(crate) enum $table {
             $(
                 $(#[$($help)*])*
-                $(#[command(after_help = $crate::commands::examples(&[$($example),+]))])?
+                $(#[command(after_help = $crate::help::examples(&[$($example),+]))])?
                 $name($options),
             )*
         }
@@ -21,7 +21,7 @@ macro_rules! commands {
         impl $table {
             pub(crate) async fn run(
                 &self,
-                global: &crate::args::GlobalOptions,
+                global: &GlobalOptions,
             ) -> Result<(), crate::failure::Failure> {
                 match self {
                     $($table::$name(options) => $function(options, global).await,)*
@@ -33,9 +33,7 @@ macro_rules! commands {
 
 mod access;
 mod audit;
-mod audit_report;
 mod certs;
-mod check_integrity;
 mod checkpoint;
 mod cluster;
 mod cluster_status;
@@ -47,7 +45,6 @@ mod get;
 mod history;
 mod import;
 mod lag_report;
-mod leaderless;
 mod list;
 mod logs;
 mod namespace;
@@ -57,9 +54,7 @@ mod receipt;
 mod recover_quorum;
 mod recover_vault;
 mod remove_expired;
-mod rows;
 mod shard;
-mod shard_moves;
 mod snapshot;
 mod status;
 mod stepdown;
@@ -69,6 +64,80 @@ mod vault_status;
 mod verify;
 mod watch;
 mod workload;
+
+use clap::{CommandFactory as _, Parser};
+
+use crate::args::GlobalOptions;
+use crate::help::{self, CommandGroup};
+use crate::program_name;
+
+/// The headings of the top-level help.
+const GROUPS: &[CommandGroup] = &[
+    CommandGroup {
+        heading: "Data commands",
+        commands: &["put", "delete", "get", "list", "watch", "import", "export"],
+    },
+    CommandGroup {
+        heading: "Verification commands",
+        commands: &["history", "receipt", "checkpoint", "verify", "audit", "trust"],
+    },
+    CommandGroup {
+        heading: "Namespace and vault commands",
+        commands: &["namespace", "vault", "remove-expired"],
+    },
+    CommandGroup {
+        heading: "Status commands",
+        commands: &[
+            "cluster-status",
+            "vault-status",
+            "lag-report",
+            "status",
+            "logs",
+            "debug-bundle",
+        ],
+    },
+    CommandGroup {
+        heading: "Cluster commands",
+        commands: &["cluster", "node", "shard", "stepdown"],
+    },
+    CommandGroup {
+        heading: "Backup and recovery commands",
+        commands: &["snapshot", "recover-vault", "recover-quorum"],
+    },
+    CommandGroup { heading: "Security commands", commands: &["access", "certs"] },
+    CommandGroup { heading: "Other commands", commands: &["workload", "demo", "completions"] },
+];
+
+const AFTER_HELP: &str = "\
+First steps:
+  ledger-cli namespace create acme
+  ledger-cli vault create -n acme
+  ledger-cli put -n acme -v 1 document:7#viewer@user:alice
+  ledger-cli get -n acme -v 1 document:7#viewer@user:alice --trust-on-first-use
+  ledger-cli list -n acme -v 1
+
+A FILE may be - for standard input or output, or a pipe. Output files are readable by their owner only, and never \
+replace an existing file without --overwrite.
+
+Exit codes: 0 success, 1 error or no response, 2 verification failed, 3 audit unavailable, 4 audit incomplete, \
+10 cluster degraded, 11 a shard rejects writes, 64 invalid arguments.";
+
+/// Command-line client for Ledger: write data, read it with verified proofs, and operate the cluster.
+#[derive(Parser, Debug)]
+#[command(name = "ledger-cli", version, propagate_version = true, after_help = AFTER_HELP)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    pub(crate) global: GlobalOptions,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+impl Arguments {
+    /// Returns the parser, with the commands grouped in its help.
+    pub(crate) fn parser() -> clap::Command {
+        help::group_commands(Arguments::command(), program_name(), GROUPS)
+    }
+}
 
 commands! {
     Command {
@@ -237,13 +306,6 @@ commands! {
     }
 }
 
-/// Formats the examples at the end of a command's help. `tests/tool/first_hour.rs` checks that every command has an
-/// example and that it parses.
-fn examples(lines: &[&str]) -> String {
-    let title = if lines.len() == 1 { "Example:" } else { "Examples:" };
-    format!("{title}\n  {}", lines.join("\n  "))
-}
-
 impl Command {
     pub(crate) fn threads(&self) -> usize {
         match self {
@@ -251,5 +313,61 @@ impl Command {
             Command::Demo(_) => std::thread::available_parallelism().map_or(1, usize::from),
             _ => 1,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clap_declarations_are_consistent() {
+        Arguments::parser().debug_assert();
+    }
+
+    #[test]
+    fn help_lists_every_command_in_one_group() {
+        let mut grouped: Vec<&str> =
+            GROUPS.iter().flat_map(|group| group.commands).copied().collect();
+        let root = Arguments::command();
+        let mut declared: Vec<&str> = root.get_subcommands().map(clap::Command::get_name).collect();
+        grouped.sort_unstable();
+        declared.sort_unstable();
+        assert_eq!(grouped, declared);
+        let help = Arguments::parser().render_help().to_string();
+        for part in ["\n\nData commands:\n  put ", "\n\nConnection options:\n", "<COMMAND>"] {
+            assert!(help.contains(part), "{part:?} in {help}");
+        }
+        assert!(!help.contains("\nCommands:"), "{help}");
+    }
+
+    #[test]
+    fn audit_interval_requires_follow() {
+        let parse = |line: &str| Arguments::try_parse_from(line.split(' '));
+        assert!(parse("ledger-cli audit -n 1 -v 2 --follow --interval 5s").is_ok());
+        assert!(parse("ledger-cli audit -n 1 -v 2 --interval 5s").is_err());
+        assert!(parse("ledger-cli audit -n 1 -v 2 --values --report audit.json").is_ok());
+    }
+
+    #[test]
+    fn remove_expired_requires_exactly_one_scope() {
+        let parse = |line: &str| Arguments::try_parse_from(line.split(' '));
+        for good in ["--all", "-n 1", "-n acme -v 0"] {
+            assert!(parse(&format!("ledger-cli remove-expired {good}")).is_ok(), "{good}");
+        }
+        for bad in ["-o json", "-v 1", "--all -n 1", "--all -v 1"] {
+            assert!(parse(&format!("ledger-cli remove-expired {bad}")).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn relationship_parts_allow_number_sign() {
+        let line =
+            "ledger-cli get -n 1 -v 2 --resource file:/a#b --relation owner --subject user:x";
+        let arguments = Arguments::try_parse_from(line.split(' ')).unwrap();
+        let Command::Get(options) = arguments.command else { panic!("not get") };
+        assert_eq!(options.parts.relationship().unwrap().resource, "file:/a#b");
+        let line = "ledger-cli get -n 1 --resource file:/a#b";
+        assert!(Arguments::try_parse_from(line.split(' ')).is_err());
     }
 }

@@ -90,10 +90,8 @@ impl From<ClientError> for Failure {
         if error.is_verification_failure() {
             return Failure::refused(&error);
         }
-        if let ClientError::Config(what) = &error
-            && what.starts_with("invalid address")
-        {
-            return Failure::usage(format!("{what}: expected HOST:PORT"));
+        if let ClientError::InvalidAddress(_) = error {
+            return Failure::usage(error.to_string());
         }
         if let Some(message) = with_advice(&error) {
             return Failure::failed(message);
@@ -182,7 +180,7 @@ fn with_advice(error: &ClientError) -> Option<String> {
              --trust FILE with the output of `ledger-cli trust export`"
                 .to_owned(),
         ),
-        ClientError::Config(what) if what.contains("state_dir") => {
+        ClientError::StateDirRequired(_) => {
             Some(format!("{error}: specify --state-dir"))
         }
         ClientError::State { source, .. } => match source.kind() {

@@ -13,22 +13,32 @@ mod args;
 mod bulk;
 pub mod command_line;
 mod commands;
+mod confirm;
 #[cfg(test)]
 #[path = "../../client/src/cluster_health/example.rs"]
 mod example;
 mod failure;
 mod files;
 mod grpcurl;
+mod help;
+mod json;
+mod move_plan;
 mod names;
+mod node_logs;
 mod output;
+mod polling;
 pub mod process;
 mod progress_display;
 pub mod replicas;
 mod session;
 mod signals;
+mod status;
 #[path = "../../src/stdio.rs"]
 mod stdio;
 mod survey;
+mod time;
+mod vault_lookup;
+mod vault_moves;
 pub mod vaults;
 mod verified;
 
@@ -40,8 +50,8 @@ use ledger_client::cluster_health as health;
 #[cfg(test)]
 use ledger_client::{ClientError, NodeStatusResult};
 
-use crate::args::Arguments;
 use crate::command_line::CommandLine;
+use crate::commands::Arguments;
 use crate::failure::Failure;
 
 /// The names that the binary can be invoked under, starting with the default.

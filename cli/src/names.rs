@@ -1,9 +1,7 @@
-//! Parses and formats command-line values: namespaces, relationships, vaults and durations.
-
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+//! Parses and formats command-line values: namespaces, nodes, relationships and vaults.
 
 use ledger_client::Relationship;
-use ledger_types::{NamespaceId, NodeId, TxId, VaultId};
+use ledger_types::{NamespaceId, NodeId, StateKey, TxId, VaultId, check_client_string};
 
 use crate::failure::Failure;
 
@@ -103,26 +101,22 @@ pub(crate) fn transaction(text: &str) -> Result<TxId, String> {
     TxId::from_slice(&bytes).ok_or_else(|| form.to_owned())
 }
 
-/// Parses a duration such as `250ms`, `10s`, `5m` or `2h`. A plain number means seconds.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let form = "expected a duration such as 250ms, 10s, 5m or 2h";
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| form.to_owned())?;
-    let unit_ms = match unit {
-        "ms" => 1,
-        "" | "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return Err(form.to_owned()),
-    };
-    number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(|| form.to_owned())
-}
-
-/// Returns the time since the Unix epoch, by the system clock.
-pub(crate) fn unix_time() -> Result<Duration, Failure> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.map_err(|_| Failure::failed("the system clock is set before 1970"))
+/// The state keys of relationships and entities, in this order.
+pub(crate) fn state_keys(
+    relationships: &[Relationship],
+    keys: &[String],
+) -> Result<Vec<StateKey>, Failure> {
+    let refused = |error: ledger_types::InvalidInput| Failure::failed(error.to_string());
+    let mut state_keys = Vec::new();
+    for Relationship { resource, relation, subject } in relationships {
+        StateKey::check_relationship(resource, relation, subject).map_err(refused)?;
+        state_keys.push(StateKey::by_resource(resource, relation, subject));
+    }
+    for key in keys {
+        check_client_string("key", key).map_err(refused)?;
+        state_keys.push(StateKey::entity(key));
+    }
+    Ok(state_keys)
 }
 
 #[cfg(test)]
@@ -173,11 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_vaults_and_transaction_ids_parse() {
-        assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
-        assert_eq!(duration("90"), Ok(Duration::from_secs(90)));
-        assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));
-        assert!(duration("s").is_err() && duration("3 days").is_err() && duration("").is_err());
+    fn vaults_and_transaction_ids_parse() {
         for (text, namespace) in [("4/2", "4"), ("name:4/2", "name:4"), ("a/b/2", "a/b")] {
             let found = VaultName { namespace: namespace.to_owned(), vault: VaultId(2) };
             assert_eq!(vault(text), Ok(found));

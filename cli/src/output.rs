@@ -4,15 +4,13 @@
 //! name would otherwise start a new column.
 
 use std::borrow::Cow;
-use std::io::{IsTerminal as _, Write as _};
 
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use ledger_types::printable;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use crate::failure::Failure;
-use crate::stdio;
+use crate::{json, stdio};
 
 /// Output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
@@ -25,32 +23,20 @@ pub(crate) enum Format {
 }
 
 /// Prints rows under headings, or the given JSON.
-pub(crate) fn rows(format: Format, headings: &[&str], rows: Vec<Vec<String>>, json: &Value) {
+pub(crate) fn rows(
+    format: Format,
+    headings: &[&str],
+    rows: Vec<Vec<String>>,
+    json: &impl Serialize,
+) {
     match format {
         Format::Json => document(json),
-        Format::Table => {
-            let table = table(headings, rows).to_string();
-            table.lines().for_each(|line| stdio::line(&[line]));
-        }
+        Format::Table => table(headings, rows),
     }
 }
 
-/// Prints one record or a list of records as a table whose headings are field names, or as JSON.
-pub(crate) fn records(format: Format, headings: &[&str], json: &Value) {
-    let cell = |field: &Value| match field {
-        Value::String(text) => text.clone(),
-        Value::Array(texts) => texts.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
-        other => other.to_string(),
-    };
-    let records = json.as_array().map_or(std::slice::from_ref(json), Vec::as_slice);
-    let row = |one: &Value| {
-        headings.iter().map(|heading| cell(&one[heading.replace(' ', "_")])).collect()
-    };
-    rows(format, headings, records.iter().map(row).collect(), json);
-}
-
 /// Prints name-value pairs, one per line, or the given JSON.
-pub(crate) fn facts(format: Format, facts: &[(&str, String)], json: &Value) {
+pub(crate) fn facts(format: Format, facts: &[(&str, String)], json: &impl Serialize) {
     match format {
         Format::Json => document(json),
         Format::Table => {
@@ -63,7 +49,7 @@ pub(crate) fn facts(format: Format, facts: &[(&str, String)], json: &Value) {
 }
 
 /// Prints lines of cells, or the given JSON.
-pub(crate) fn lines(format: Format, lines: &[Vec<String>], json: &Value) {
+pub(crate) fn lines(format: Format, lines: &[Vec<String>], json: &impl Serialize) {
     match format {
         Format::Json => document(json),
         Format::Table => lines.iter().for_each(|cells| stdio::line(cells)),
@@ -71,49 +57,19 @@ pub(crate) fn lines(format: Format, lines: &[Vec<String>], json: &Value) {
 }
 
 /// Prints one item of a stream: a line of cells, or of JSON.
-pub(crate) fn line<T: AsRef<str>>(format: Format, cells: &[T], json: &Value) {
+pub(crate) fn line<T: AsRef<str>>(format: Format, cells: &[T], json: &impl Serialize) {
     match format {
-        Format::Json => stdio::json(&json.to_string()),
+        Format::Json => stdio::json(&json::compact(json)),
         Format::Table => stdio::line(cells),
     }
 }
 
-pub(crate) fn document(json: &Value) {
-    stdio::json(&format!("{json:#}"));
+pub(crate) fn document(json: &impl Serialize) {
+    stdio::json(&json::pretty(json));
 }
 
-/// Prompts for confirmation of a permanent deletion. Fails if the user declines or there is no terminal.
-pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
-    confirm_final(
-        &format!("this permanently deletes {what}"),
-        &format!("Delete {what} permanently?"),
-    )
-}
-
-/// Prompts for confirmation of an irreversible action. Fails if the user declines, or, with `meaning` in the error, if
-/// there is no terminal.
-pub(crate) fn confirm_final(meaning: &str, question: &str) -> Result<(), Failure> {
-    let (mut asked, heard) = (std::io::stderr(), std::io::stdin());
-    if !asked.is_terminal() || !heard.is_terminal() {
-        return Err(Failure::usage(format!("{meaning}: confirm with --yes")));
-    }
-    let mut answer = String::new();
-    let read = write!(asked, "{} Type yes: ", printable(question))
-        .and_then(|()| heard.read_line(&mut answer));
-    match read {
-        Ok(_) if answer.trim() == "yes" => Ok(()),
-        _ => Err(Failure::failed("nothing was changed")),
-    }
-}
-
-/// Prints the name and deletion time of a deleted object.
-pub(crate) fn deletion(format: Format, kind: &str, name: &str, deleted_at_ns: u64) {
-    let seconds = deleted_at_ns / 1_000_000_000;
-    let all = [(kind, name.to_owned()), ("deleted at", format!("{seconds} s since 1970"))];
-    facts(format, &all, &json!({ kind: name, "deleted_at_ns": deleted_at_ns }));
-}
-
-fn table(headings: &[&str], rows: Vec<Vec<String>>) -> Table {
+/// Prints rows under headings.
+pub(crate) fn table(headings: &[&str], rows: Vec<Vec<String>>) {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Disabled);
@@ -121,7 +77,7 @@ fn table(headings: &[&str], rows: Vec<Vec<String>>) -> Table {
     // Escape before the widths are measured, so that no cell spans two lines.
     let cells = |row: &Vec<String>| row.iter().map(|cell| printable(cell).into_owned()).collect();
     table.add_rows(rows.iter().map(cells).collect::<Vec<Vec<String>>>());
-    table
+    table.to_string().lines().for_each(|line| stdio::line(&[line]));
 }
 
 /// Formats a value for display: as text if it is printable, otherwise in hexadecimal.
@@ -132,10 +88,30 @@ pub(crate) fn value_text(value: &[u8]) -> Cow<'_, str> {
     }
 }
 
-/// Formats a value as JSON, with exactly one of `value` and `value_hex` set.
-pub(crate) fn value_json(value: &[u8]) -> Value {
-    match std::str::from_utf8(value) {
-        Ok(text) => json!({ "value": text }),
-        Err(_) => json!({ "value_hex": hex::encode(value) }),
+/// Formats a size in binary units, such as `1.5 KiB`.
+pub(crate) fn bytes_text(bytes: u64) -> String {
+    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
+    if bytes < 1024 {
+        return format!("{bytes} B");
+    }
+    let mut value = bytes as f64 / 1024.0;
+    let mut unit = 0;
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    format!("{value:.1} {}", UNITS[unit])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_text_picks_fitting_unit() {
+        let reported = [0, 1023, 1024, 1536, 64 << 20, 3 << 30, 5 << 40, 5 << 50].map(bytes_text);
+        let expected =
+            ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "64.0 MiB", "3.0 GiB", "5.0 TiB", "5120.0 TiB"];
+        assert_eq!(reported, expected);
     }
 }

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ledger_client::{BUNDLE_BYTES_MAX, Client, ClientConfig, Consistency, Reason, TrustSource};
+use ledger_client::{
+    BUNDLE_BYTES_MAX, Client, ClientConfig, Consistency, Reason, TrustSource, read_bundle,
+};
 use ledger_proof::TrustBundle;
 use ledger_types::{NamespaceId, VaultId, VaultRef};
 
@@ -137,4 +139,17 @@ pub(crate) fn only_one(id: NamespaceId, named: NamespaceId) -> Result<NamespaceI
     Err(Failure::usage(format!(
         "{id} is the ID of one namespace and the name of namespace {named}: specify id:{id} or name:{id}"
     )))
+}
+
+/// Returns the bundle from `--trust`, or the pinned bundle. Works offline.
+pub(crate) fn bundle_from_files(global: &GlobalOptions) -> Result<TrustBundle, Failure> {
+    let config = config(global);
+    let path = match (config.trust, config.state_dir) {
+        (TrustSource::Bundle(bundle), _) => return Ok(bundle),
+        (_, Some(directory)) => directory.join(ledger_client::PINNED_BUNDLE_FILE),
+        (_, None) => return Err(Failure::failed("specify a trust file with --trust")),
+    };
+    let bundle = read_bundle(&path)?;
+    let missing = format!("{}: no such file; specify a trust file with --trust", path.display());
+    bundle.ok_or_else(|| Failure::failed(missing))
 }

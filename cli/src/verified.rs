@@ -3,16 +3,25 @@
 //! These commands resolve a vault with [`open`], whereas `session::open` trusts a node for the name. [`Context`] prints
 //! the query, the vault and the block time with every result, in both output formats.
 
-use ledger_client::{Client, ClientError, Reason};
+pub(crate) mod items;
+pub(crate) mod transaction;
+pub(crate) mod values;
+
+use std::path::Path;
+
+use ledger_client::files::IfExists;
+use ledger_client::{Client, ClientError, Reason, SavedProof};
 use ledger_proof::display::{self, quoted, rfc3339};
 use ledger_proof::{Threshold, VerifiedBlock};
 use ledger_types::{NamespaceId, StateKey, VaultId, VaultRef};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::args::{GlobalOptions, VaultChoice};
 use crate::failure::Failure;
+use crate::json::RelationshipFields;
 use crate::names::{self, NamespaceChoice};
-use crate::{output, session};
+use crate::time::Timestamp;
+use crate::{files, output, session, stdio};
 
 /// The start of a summary line.
 const SUMMARY_MARK: &str = "verified:";
@@ -131,22 +140,39 @@ impl Context {
     }
 
     /// Returns the JSON fields that all verified results share.
-    pub(crate) fn json(&self, query: &str, block: &VerifiedBlock) -> Value {
-        json!({
-            "query": query,
-            "vault": block.header.vault.to_string(),
-            "namespace_name": self.namespace_name,
-            "height": block.header.height,
-            "block_time": block.header.time(),
-            "block_hash": block.header.block_hash().to_string(),
-            "state_root": block.header.state_root.to_string(),
-            "checkpoint_size": block.checkpoint.size,
-            "checkpoint_root": block.checkpoint.root.to_string(),
-            "signers": block.counted.keys,
-            "signed_at": block.counted.oldest_time,
-            "verified": true,
-        })
+    pub(crate) fn provenance(&self, query: &str, block: &VerifiedBlock) -> Provenance {
+        Provenance {
+            query: query.to_owned(),
+            vault: block.header.vault.to_string(),
+            namespace_name: self.namespace_name.clone(),
+            height: block.header.height,
+            block_time: block.header.time(),
+            block_hash: block.header.block_hash().to_string(),
+            state_root: block.header.state_root.to_string(),
+            checkpoint_size: block.checkpoint.size,
+            checkpoint_root: block.checkpoint.root.to_string(),
+            signers: block.counted.keys,
+            signed_at: Timestamp::from_seconds(block.counted.oldest_time),
+            verified: true,
+        }
     }
+}
+
+/// The query that a verified result responds to, and the signed block that proves it.
+#[derive(Serialize)]
+pub(crate) struct Provenance {
+    query: String,
+    vault: String,
+    namespace_name: Option<String>,
+    height: u64,
+    block_time: String,
+    block_hash: String,
+    state_root: String,
+    checkpoint_size: u64,
+    checkpoint_root: String,
+    signers: usize,
+    signed_at: Timestamp,
+    verified: bool,
 }
 
 /// `2/1`, or `2/1 (namespace "acme")` with a proved name.
@@ -179,12 +205,28 @@ pub(crate) fn key_name(key: &[u8]) -> String {
     StateKey::as_entity(key).map_or_else(|| display::key(key), str::to_owned)
 }
 
-/// Adds a key to a JSON item. A relationship also gets its parts, because an entity may have the same name.
-pub(crate) fn add_key(item: &mut Value, key: &[u8]) {
-    item["key"] = json!(key_name(key));
-    if let Some((resource, relation, subject)) = StateKey::as_relationship(key) {
-        item["resource"] = json!(resource);
-        item["relation"] = json!(relation);
-        item["subject"] = json!(subject);
+/// The key of a JSON item. A relationship also has its parts, because an entity may have the same name.
+#[derive(Serialize)]
+struct KeyFields<'a> {
+    key: String,
+    #[serde(flatten)]
+    relationship: Option<RelationshipFields<'a>>,
+}
+
+impl KeyFields<'_> {
+    fn of(key: &[u8]) -> KeyFields<'_> {
+        let relationship = StateKey::as_relationship(key).map(|(resource, relation, subject)| {
+            RelationshipFields { resource, relation, subject }
+        });
+        KeyFields { key: key_name(key), relationship }
     }
+}
+
+/// Writes a proof to a new file, for `verify`.
+pub(crate) fn save_proof(proof: &SavedProof, path: &Path) -> Result<(), Failure> {
+    let bytes = proof.encode();
+    files::write(path, &bytes, IfExists::Fail).map_err(|error| Failure::file(path, &error))?;
+    let (length, path) = (bytes.len(), path.display());
+    stdio::complain(format_args!("proof of {length} bytes saved in {path}"));
+    Ok(())
 }

@@ -90,12 +90,11 @@ async fn fill(client: &Client, vault: VaultRef) {
 
 /// The vaults in a snapshot's manifest, without `_system`, with their number of blocks.
 fn vaults_of(manifest: &Value) -> Vec<(VaultRef, u64)> {
-    let number = |value: &Value| value.as_u64().unwrap();
+    let id = |value: &Value| value.as_str().unwrap().parse().unwrap();
     let vaults = manifest["vaults"].as_array().unwrap().iter();
     let vaults = vaults.map(|one| {
-        let place = &one["place"];
-        let vault = VaultRef::new(number(&place["namespace"]), number(&place["vault"]));
-        (vault, number(&one["blocks"]))
+        let vault = VaultRef::new(id(&one["namespace_id"]), id(&one["vault_id"]));
+        (vault, one["blocks"].as_u64().unwrap())
     });
     vaults.filter(|(vault, _)| *vault != VaultRef::SYSTEM).collect()
 }
@@ -326,7 +325,7 @@ async fn restore_rebuilds_lost_cluster_with_history() {
     let vault = VaultRef::new(expected.keys().next().unwrap().namespace.0, 1);
     client.write(vault, vec![set("changed", b"after", 0)]).await.unwrap();
     let history = tool.says("history -n acme -v 1 --key changed --linearizable -o json");
-    assert!(history.contains(r#""versions":21}"#), "{history}");
+    assert!(history.contains(r#""versions":21,"#), "{history}");
     // IDs are not reused.
     let next = client.create_vault(vault.namespace).await.unwrap().0;
     assert_eq!(next.vault.0, 4);

@@ -101,7 +101,7 @@ fn writes_and_reads(tool: &Tool) {
     let vault = tool.json("vault create -n acme");
     let listed = tool.says("list");
     assert!(listed.lines().nth(1).unwrap().trim_start().starts_with("acme "), "{listed}");
-    assert_eq!(vault["vault"], format!("{}/1", made["namespace"]));
+    assert_eq!(vault["vault"], format!("{}/1", made["namespace"].as_str().unwrap()));
     let written = tool.json(&format!("put -n acme -v 1 {GRANT}"));
     assert_eq!((&written["height"], &written["outcomes"][0]), (&1.into(), &"created".into()));
     let written = tool.json("put -n acme -v 1 --key colour --value blue");
@@ -161,6 +161,7 @@ fn resources_and_deletions(tool: &Tool) {
     assert_eq!(members["members"].as_array().unwrap().len(), 3);
     let first = tool.json("vault delete -n short-lived -v 1 --yes");
     assert_eq!(tool.json("vault delete -n short-lived -v 1 --yes"), first);
+    assert!(first["deleted_at"].as_str().is_some_and(|time| time.ends_with('Z')), "{first}");
     tool.refuses("put -n short-lived -v 1 --key a --value b", 1, &["VAULT_DELETED"]);
     let listed = tool.json("vault list -n short-lived --deleted");
     assert_eq!(listed[0]["status"], "deleted");
@@ -308,12 +309,11 @@ fn python_verifier_checks_saved_proofs(tool: &Tool) {
 fn nodes_are_shown(tool: &Tool, states: &[&str]) {
     let status = tool.json("status --groups");
     let nodes = status["nodes"].as_array().unwrap();
-    let mut found: Vec<&str> =
-        nodes.iter().map(|node| node["state"].as_str().unwrap_or("unreachable")).collect();
+    let mut found: Vec<&str> = nodes.iter().map(|node| node["state"].as_str().unwrap()).collect();
     found.sort_unstable();
     assert_eq!(found, states, "{status:#}");
     let table = tool.says("status --groups");
-    assert!(table.contains("NODE") && table.contains("GROUP"), "{table}");
+    assert!(table.contains("NODE") && table.contains("COMMIT"), "{table}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

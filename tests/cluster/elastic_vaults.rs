@@ -143,7 +143,7 @@ async fn vault_move_resumes_or_aborts_at_every_step() {
     let name = format!("{}/{}", vault.namespace, vault.vault);
     let slow = format!("--pause-max {PAUSE_MAX_MS}");
     let planned = tool.json(&format!("vault move {name} --shard {there} --dry-run {slow}"));
-    assert_eq!((&planned["shard"], &planned["obstacle"]), (&here.0.into(), &().into()));
+    assert_eq!((&planned["shard"], planned.get("blocker")), (&here.0.into(), Some(&().into())));
     let moved = tool.json(&format!("vault move {name} --shard {there} {slow}"));
     assert_eq!(moved["shard"], there.0, "{moved:#}");
     tool.refuses(&format!("shard remove {there}"), 64, &["--into"]);

@@ -124,6 +124,7 @@ fn imports_store_what_they_report(tool: &Tool) {
     }
     let again = "echo doc:6,viewer,user:a | cli import - --format csv --name load";
     assert_prints(tool, again, "1 items that an earlier run imported");
+    assert_prints(tool, &format!("{again} -o json"), "\"height\": null");
     assert_fails(tool, "echo {} | cli import - --skip-bad", "nothing was imported");
 }
 

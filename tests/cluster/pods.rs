@@ -170,12 +170,13 @@ async fn terminate_surplus_pods(pods: &mut [Pod]) {
             pod.log()
         );
     }
-    let shards =
-        placed("the others answer", || async { pods[0].try_exec("the remaining nodes respond") })
-            .await;
+    let shards = placed("the remaining nodes respond", || async {
+        pods[0].try_exec("ledger-cli shard list -o json")
+    })
+    .await;
     let shards: Value = serde_json::from_str(&shards).unwrap();
     let has_majority = |shard: &Value| {
-        let nodes = shard["nodes"].as_array().unwrap();
+        let nodes = shard["voters"].as_array().unwrap();
         let names = nodes.iter().filter_map(Value::as_str);
         names.filter(|name| ["0", "1", "2"].contains(name)).count() >= 2
     };

@@ -36,7 +36,8 @@ fn walk(path: &[&str]) -> usize {
         let command = command_of(&words).unwrap_or_else(|error| panic!("{example}: {error}"));
         assert!(command.starts_with(&path.join(" ")), "{path:?} shows {example}");
     }
-    let commands = section(&help, "Commands:").into_iter();
+    let headings = help.lines().filter(|line| *line == "Commands:" || line.ends_with(" commands:"));
+    let commands = headings.flat_map(|heading| section(&help, heading));
     let names: Vec<&str> = commands.filter_map(|line| line.split(' ').next()).collect();
     if names.is_empty() {
         assert!(!examples.is_empty(), "{path:?} has no example in its help");

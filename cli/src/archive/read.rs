@@ -280,7 +280,7 @@ impl<R: Read> Files<'_, R> {
             chunks.push(chunk_summary(blocks.len() as u64, &bytes));
             take(Part::Blocks(blocks))?;
         }
-        let summary = summary(place, &chain, (proofs, chunks)).map_err(Fault::Damaged)?;
+        let summary = summary(place, &chain, proofs, chunks).map_err(Fault::Damaged)?;
         largest_blocks.insert(vault, largest);
         take(Part::End(summary.clone(), text_hash))?;
         Ok(Some(summary))

@@ -69,11 +69,12 @@ impl<W: Write> SnapshotWriter<W> {
         &mut self,
         place: VaultMetadata,
         chain: Chain,
-        proofs: (Option<&SavedProof>, &SavedProof),
+        place_proof: Option<&SavedProof>,
+        tip_proof: &SavedProof,
     ) -> io::Result<VaultWriter> {
         let folder = folder(place.vault_ref());
         let mut hashes = Vec::new();
-        for (name, proof) in [("place.proof", proofs.0), ("tip.proof", Some(proofs.1))] {
+        for (name, proof) in [("place.proof", place_proof), ("tip.proof", Some(tip_proof))] {
             let Some(proof) = proof.map(SavedProof::encode) else { continue };
             self.file(&format!("{folder}/{name}"), &proof)?;
             hashes.push(sha256(&proof));
@@ -104,7 +105,7 @@ impl<W: Write> SnapshotWriter<W> {
             self.chunk(&mut vault)?;
         }
         let VaultWriter { place, chain, proofs, chunks, .. } = vault;
-        summary(place, &chain, (proofs, chunks)).map_err(io::Error::other)
+        summary(place, &chain, proofs, chunks).map_err(io::Error::other)
     }
 
     /// Marks a vault as deleted because its remaining blocks are no longer available.
@@ -158,7 +159,8 @@ pub(super) fn chunk_summary(blocks: u64, bytes: &[u8]) -> ChunkSummary {
 pub(super) fn summary(
     place: VaultMetadata,
     chain: &Chain,
-    (proofs, chunks): (Vec<String>, Vec<ChunkSummary>),
+    proofs: Vec<String>,
+    chunks: Vec<ChunkSummary>,
 ) -> Result<VaultSummary, String> {
     let (hash, header) = chain.finish()?;
     Ok(VaultSummary {

@@ -8,7 +8,8 @@ use std::io::{BufRead as _, BufReader, Error, ErrorKind, Read};
 use ledger_client::ImportChunk;
 
 use super::csv::{Dialect, FirstRow};
-use super::items::{self, Fault, Item};
+use super::fault::Fault;
+use super::items::{self, Item};
 use crate::bulk::FileFormat;
 
 /// Maximum line length in bytes: enough for a value of maximum size with every byte escaped.

@@ -8,7 +8,7 @@ use std::io::Write;
 use ledger_client::Relationship;
 use ledger_types::printable;
 
-use super::items::{Fault, WriteFault};
+use super::fault::{Fault, WriteFault};
 
 /// Column names in a header row.
 const COLUMNS: [&str; 3] = ["resource", "relation", "subject"];

@@ -6,15 +6,16 @@ use std::fmt;
 use std::io::Write;
 
 use ledger_client::{Entity, NewEntity, Relationship, item_lines};
-use ledger_proto::convert::ConvertError;
 use ledger_types::limits::VALUE_BYTES_MAX;
-use ledger_types::{InvalidInput, StateKey, check_client_string};
+use ledger_types::{StateKey, check_client_string};
 use serde::Deserializer as _;
 use serde::de::{MapAccess, Visitor};
 use serde_json::{Map, Value};
 
 use super::csv;
+use super::fault::{Fault, WriteFault};
 use crate::bulk::FileFormat;
+use crate::time;
 
 /// The fields of a relationship.
 const PARTS: [&str; 3] = ["resource", "relation", "subject"];
@@ -23,27 +24,6 @@ const PARTS: [&str; 3] = ["resource", "relation", "subject"];
 pub(crate) enum Item {
     Entity(NewEntity),
     Relationship(Relationship),
-}
-
-/// Why a line is not a valid item.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Fault {
-    /// The field, or `line` if the line is not an object or row at all.
-    pub(crate) field: String,
-    pub(crate) problem: String,
-}
-
-impl Fault {
-    pub(crate) fn new(field: impl Into<String>, problem: impl Into<String>) -> Fault {
-        Fault { field: field.into(), problem: problem.into() }
-    }
-}
-
-impl From<InvalidInput> for Fault {
-    fn from(error: InvalidInput) -> Fault {
-        let problem = error.to_string();
-        Fault::new(ConvertError::from(error).field(), problem)
-    }
 }
 
 impl Item {
@@ -126,9 +106,12 @@ fn entity(fields: &mut Map<String, Value>) -> Result<Item, Fault> {
     }
     let expires_at = match fields.remove("expires_at") {
         None | Some(Value::Null) => 0,
-        Some(value) => value
-            .as_u64()
-            .ok_or_else(|| Fault::new("expires_at", "is not a Unix timestamp in seconds"))?,
+        Some(Value::String(text)) => {
+            time::expiry(&text).map_err(|problem| Fault::new("expires_at", problem))?
+        }
+        Some(value) => value.as_u64().ok_or_else(|| {
+            Fault::new("expires_at", "is neither an RFC 3339 time nor Unix seconds")
+        })?,
     };
     Ok(Item::Entity(NewEntity { key, value, expires_at }))
 }
@@ -160,17 +143,6 @@ pub(crate) fn write_relationship(
     Ok(())
 }
 
-/// Why an item could not be written.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum WriteFault {
-    /// The field contains a line break.
-    #[error("a {0} contains a line break, which the CSV format does not support; export as jsonl")]
-    LineEnd(&'static str),
-    /// Writing to the file failed.
-    #[error(transparent)]
-    File(#[from] std::io::Error),
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -199,6 +171,14 @@ mod tests {
             let found = read_json(std::str::from_utf8(&line).unwrap()).unwrap();
             assert_eq!(found, Item::Entity(wanted));
         }
+    }
+
+    #[test]
+    fn expiry_accepts_rfc3339() {
+        let read = |time: &str| {
+            read_json(&format!(r#"{{"key":"k","value":"","expires_at":{time}}}"#)).unwrap()
+        };
+        assert_eq!(read(r#""2100-01-01T00:00:00Z""#), read("4102444800"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue};
-use clap::{Arg, Command};
+use clap::{Arg, Command, CommandFactory as _};
 
 use super::*;
 

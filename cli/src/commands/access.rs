@@ -9,11 +9,12 @@ use ledger_proto::convert::ids;
 use ledger_proto::v1;
 use ledger_types::access::{AccessScope, Role};
 use ledger_types::{VaultId, VaultRef};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::{names, output, session};
+use crate::time::{self, Timestamp};
+use crate::{output, session};
 
 const COLUMNS: &[&str] = &["identity", "role", "on", "until", "granted by"];
 
@@ -101,17 +102,25 @@ pub(crate) struct GrantOptions {
     #[command(flatten)]
     scope: ScopeOptions,
     /// Lifetime of the grant, such as 12h [default: until it is removed].
-    #[arg(long = "for", value_name = "TIME", value_parser = names::duration)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = time::duration)]
     lasts: Option<Duration>,
     #[command(flatten)]
     access: AccessOptions,
+}
+
+#[derive(Serialize)]
+struct Granted<'a> {
+    identity: &'a str,
+    role: &'a str,
+    on: String,
+    expires_at: Option<Timestamp>,
 }
 
 async fn grant(options: &GrantOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let client = options.access.client(global)?;
     let scope = options.scope.resolve(&client).await?;
     let expires_at = match options.lasts {
-        Some(lasts) => (names::unix_time()? + lasts).as_secs(),
+        Some(lasts) => (time::unix_time()? + lasts).as_secs(),
         None => 0,
     };
     let grant = v1::Grant {
@@ -126,7 +135,12 @@ async fn grant(options: &GrantOptions, global: &GlobalOptions) -> Result<(), Fai
     let (role, identity) = (options.role.name(), &options.identity);
     let facts =
         [("identity", identity.clone()), ("role", role.to_owned()), ("on", scope.to_string())];
-    let json = json!({ "identity": identity, "role": role, "on": scope.to_string() });
+    let json = Granted {
+        identity,
+        role,
+        on: scope.to_string(),
+        expires_at: Timestamp::of_expiry(expires_at),
+    };
     output::facts(global.format(), &facts, &json);
     Ok(())
 }
@@ -141,27 +155,46 @@ pub(crate) struct RemoveOptions {
     access: AccessOptions,
 }
 
+#[derive(Serialize)]
+struct Revoked<'a> {
+    removed: &'a str,
+    on: String,
+}
+
 async fn remove(options: &RemoveOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let client = options.access.client(global)?;
     let scope = options.scope.resolve(&client).await?;
     client.remove_grant(&options.identity, scope).await?;
     let facts = [("removed", options.identity.clone()), ("on", scope.to_string())];
-    let json = json!({ "removed": options.identity, "on": scope.to_string() });
+    let json = Revoked { removed: &options.identity, on: scope.to_string() };
     output::facts(global.format(), &facts, &json);
     Ok(())
 }
 
+#[derive(Serialize)]
+struct GrantList {
+    authorization_enabled: bool,
+    grants: Vec<Grant>,
+}
+
 async fn list(options: &AccessOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let found = options.client(global)?.grants().await?;
-    let json = json!({
-        "is_closed": found.is_closed,
-        "grants": found.grants.iter().map(to_json).collect::<Vec<_>>(),
-    });
-    output::rows(global.format(), COLUMNS, found.grants.iter().map(row).collect(), &json);
+    let json = GrantList {
+        authorization_enabled: found.is_closed,
+        grants: found.grants.iter().map(Grant::of).collect(),
+    };
+    output::rows(global.format(), COLUMNS, json.grants.iter().map(Grant::row).collect(), &json);
     if !found.is_closed {
         crate::stdio::complain("authorization is disabled: all clients have full access");
     }
     Ok(())
+}
+
+#[derive(Serialize)]
+struct Caller {
+    identity: String,
+    authorization_enabled: bool,
+    grants: Vec<Grant>,
 }
 
 async fn who_am_i(options: &AccessOptions, global: &GlobalOptions) -> Result<(), Failure> {
@@ -174,11 +207,11 @@ async fn who_am_i(options: &AccessOptions, global: &GlobalOptions) -> Result<(),
         (true, _, true) => "nothing".to_owned(),
         (true, _, false) => roles.join(", "),
     };
-    let json = json!({
-        "identity": caller.identity,
-        "is_closed": caller.is_closed,
-        "grants": caller.grants.iter().map(to_json).collect::<Vec<_>>(),
-    });
+    let json = Caller {
+        identity: caller.identity.clone(),
+        authorization_enabled: caller.is_closed,
+        grants: caller.grants.iter().map(Grant::of).collect(),
+    };
     let facts = [("identity", caller.identity), ("permissions", may)];
     output::facts(global.format(), &facts, &json);
     Ok(())
@@ -192,14 +225,20 @@ async fn disable(options: &AccessOptions, global: &GlobalOptions) -> Result<(), 
     set_mode(options, global, false).await
 }
 
+#[derive(Serialize)]
+struct Mode {
+    authorization_enabled: bool,
+}
+
 async fn set_mode(
     options: &AccessOptions,
     global: &GlobalOptions,
-    is_closed: bool,
+    is_enabled: bool,
 ) -> Result<(), Failure> {
-    options.client(global)?.set_access_mode(is_closed).await?;
-    let mode = if is_closed { "closed" } else { "open" };
-    output::facts(global.format(), &[("cluster", mode.to_owned())], &json!({ "cluster": mode }));
+    options.client(global)?.set_access_mode(is_enabled).await?;
+    let mode = if is_enabled { "enabled" } else { "disabled" };
+    let json = Mode { authorization_enabled: is_enabled };
+    output::facts(global.format(), &[("authorization", mode.to_owned())], &json);
     Ok(())
 }
 
@@ -213,21 +252,34 @@ fn scope(grant: &v1::Grant) -> String {
     scope.map_or_else(|_| "unknown".to_owned(), |scope| scope.to_string())
 }
 
-fn row(grant: &v1::Grant) -> Vec<String> {
-    let until = match grant.expires_at {
-        0 => "-".to_owned(),
-        seconds => format!("{seconds} s since 1970"),
-    };
-    let (identity, granted_by) = (grant.identity.clone(), grant.granted_by.clone());
-    vec![identity, role(grant).to_owned(), scope(grant), until, granted_by]
+#[derive(Serialize)]
+struct Grant {
+    identity: String,
+    role: &'static str,
+    on: String,
+    expires_at: Option<Timestamp>,
+    granted_by: String,
 }
 
-fn to_json(grant: &v1::Grant) -> Value {
-    json!({
-        "identity": grant.identity,
-        "role": role(grant),
-        "on": scope(grant),
-        "expires_at": grant.expires_at,
-        "granted_by": grant.granted_by,
-    })
+impl Grant {
+    fn of(grant: &v1::Grant) -> Grant {
+        Grant {
+            identity: grant.identity.clone(),
+            role: role(grant),
+            on: scope(grant),
+            expires_at: Timestamp::of_expiry(grant.expires_at),
+            granted_by: grant.granted_by.clone(),
+        }
+    }
+
+    fn row(&self) -> Vec<String> {
+        let until = self.expires_at.map_or_else(|| "-".to_owned(), |time| time.to_string());
+        vec![
+            self.identity.clone(),
+            self.role.to_owned(),
+            self.on.clone(),
+            until,
+            self.granted_by.clone(),
+        ]
+    }
 }

@@ -3,6 +3,8 @@
 //! This module sequences the steps of an audit and maps its outcome to an exit code. A missing response is never
 //! treated as evidence of tampering.
 
+mod report;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,18 +13,19 @@ use ledger_client::audit::{Audit, AuditOutcome, Progress};
 use ledger_client::{BlockWatch, Client, ClientError};
 use ledger_proof::BlockHeader;
 use ledger_types::{VaultId, VaultRef};
-use serde_json::json;
+use serde::Serialize;
 use tokio::time::Instant;
 
+use self::report::{Blocker, Finding, Report, Times};
 use crate::args::{GlobalOptions, OverwriteOption, VaultChoice};
-use crate::commands::audit_report::{Times, finding_json, obstacle_json, report_json, show};
 use crate::failure::Failure;
 use crate::files::Output;
 use crate::names::{self, NamespaceChoice};
 use crate::progress_display::ProgressDisplay;
 use crate::signals::Termination;
+use crate::time::{self, Timestamp};
 use crate::verified::{self, ResolveError};
-use crate::{session, stdio};
+use crate::{json, session, stdio};
 
 /// Initial backoff after a watch failed to open.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -49,12 +52,12 @@ pub(crate) struct AuditOptions {
     #[arg(long)]
     follow: bool,
     /// Interval between comparisons with a new checkpoint and all replicas.
-    #[arg(long, default_value = "30s", value_parser = names::duration, requires = "follow")]
+    #[arg(long, default_value = "30s", value_parser = time::duration, requires = "follow")]
     interval: Duration,
 }
 
 pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let started = names::unix_time()?.as_secs();
+    let started = Timestamp::from_seconds(time::unix_time()?.as_secs());
     // Opened first, so that a long audit is not lost to a file that cannot be written.
     let create = |path| match Output::create(path, options.overwrite.if_exists()) {
         Ok(file) => Ok((path, file)),
@@ -93,15 +96,15 @@ pub(crate) async fn run(options: &AuditOptions, global: &GlobalOptions) -> Resul
             () = end.wait() => return Err(Failure::unavailable("interrupted by a signal")),
         }
     }
-    let times = Times { started, ended: names::unix_time()?.as_secs() };
-    let report = report_json(&mut audit, times, namespace_name.as_deref());
+    let times = Times { started, ended: Timestamp::from_seconds(time::unix_time()?.as_secs()) };
+    let report = Report::of(&mut audit, times, namespace_name);
     if let Some((path, file)) = report_file {
-        file.finish(format!("{report:#}\n").as_bytes())
+        file.finish(format!("{}\n", json::pretty(&report)).as_bytes())
             .map_err(|error| Failure::file(path, &error))?;
     }
     match options.follow {
-        true => stdio::json(&json!({ "event": "report", "report": report }).to_string()),
-        false => show(global.format(), &audit, &report),
+        true => Event::Report { report: &report }.print(),
+        false => report::show(global.format(), &audit, &report),
     }
     ended(&audit)
 }
@@ -174,7 +177,7 @@ async fn follow(audit: &mut Audit, client: &Client, options: &AuditOptions, end:
                 reported.block(audit, notice.height, &notice.block_hash.to_string());
             }
             Ok(Err(error)) => {
-                reported.line(json!({ "event": "unavailable", "message": error.to_string() }));
+                Event::WatchFailed { message: error.to_string() }.print();
                 tokio::select! {
                     () = end.wait() => return,
                     () = tokio::time::sleep(pause) => {}
@@ -193,13 +196,9 @@ struct ReportLog {
 }
 
 impl ReportLog {
-    fn line(&self, event: serde_json::Value) {
-        stdio::json(&event.to_string());
-    }
-
     fn findings(&mut self, audit: &Audit) {
         for finding in audit.findings().iter().skip(self.findings) {
-            self.line(json!({ "event": "finding", "finding": finding_json(finding) }));
+            Event::Finding { finding: Finding::of(finding) }.print();
         }
         self.findings = audit.findings().len();
     }
@@ -207,17 +206,17 @@ impl ReportLog {
     fn compared(&mut self, audit: &mut Audit) {
         self.findings(audit);
         for obstacle in audit.obstacles() {
-            self.line(json!({ "event": "unavailable", "obstacle": obstacle_json(obstacle) }));
+            Event::Unavailable { blocker: Blocker::of(obstacle) }.print();
         }
         let blocks = audit.replayed().blocks;
-        self.line(json!({
-            "event": "compared",
-            "vault": audit.vault().to_string(),
-            "blocks": blocks,
-            "height": audit.signed_header().map(|header| header.height),
-            "block_time": audit.signed_header().map(BlockHeader::time),
-            "verdict": audit.outcome().name(),
-        }));
+        Event::Compared {
+            vault: audit.vault().to_string(),
+            blocks,
+            height: audit.signed_header().map(|header| header.height),
+            block_time: audit.signed_header().map(BlockHeader::time),
+            verdict: audit.outcome().name(),
+        }
+        .print();
     }
 
     fn block(&mut self, audit: &Audit, height: u64, hash: &str) {
@@ -228,13 +227,52 @@ impl ReportLog {
             outcome => outcome.name(),
         };
         let header = audit.replayed_header().filter(|header| header.height == height);
-        self.line(json!({
-            "event": "block",
-            "vault": audit.vault().to_string(),
-            "height": height,
-            "block_hash": hash,
-            "block_time": header.map(BlockHeader::time),
-            "verdict": outcome,
-        }));
+        Event::Block {
+            vault: audit.vault().to_string(),
+            height,
+            block_hash: hash,
+            block_time: header.map(BlockHeader::time),
+            verdict: outcome,
+        }
+        .print();
+    }
+}
+
+/// A line of the output of `--follow`.
+#[derive(Serialize)]
+#[serde(tag = "event", rename_all = "lowercase")]
+enum Event<'a> {
+    Compared {
+        vault: String,
+        blocks: u64,
+        height: Option<u64>,
+        block_time: Option<String>,
+        verdict: &'a str,
+    },
+    Block {
+        vault: String,
+        height: u64,
+        block_hash: &'a str,
+        block_time: Option<String>,
+        verdict: &'a str,
+    },
+    Finding {
+        finding: Finding,
+    },
+    Unavailable {
+        blocker: Blocker,
+    },
+    #[serde(rename = "unavailable")]
+    WatchFailed {
+        message: String,
+    },
+    Report {
+        report: &'a Report,
+    },
+}
+
+impl Event<'_> {
+    fn print(&self) {
+        stdio::json(&json::compact(self));
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use ledger_client::files::IfExists;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
@@ -35,6 +35,12 @@ pub(crate) struct DevOptions {
     names: Vec<String>,
 }
 
+#[derive(Serialize)]
+struct Directories {
+    node: String,
+    clients: [String; CLIENTS.len()],
+}
+
 async fn dev(options: &DevOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let directory = &options.directory;
     if directory.exists() {
@@ -52,7 +58,7 @@ async fn dev(options: &DevOptions, global: &GlobalOptions) -> Result<(), Failure
     facts.extend(
         CLIENTS.map(|client| (client, format!("cert:{client}, with --tls {}", text(client)))),
     );
-    let json = json!({ "node": text("node"), "clients": CLIENTS.map(text) });
+    let json = Directories { node: text("node"), clients: CLIENTS.map(text) };
     output::facts(global.format(), &facts, &json);
     Ok(())
 }

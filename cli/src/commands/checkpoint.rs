@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::args::{GlobalOptions, OverwriteOption, VaultChoice};
 use crate::failure::Failure;
+use crate::time::Timestamp;
 use crate::{files, output, verified};
 
 const QUERY: &str = "newest checkpoint";
@@ -21,6 +22,23 @@ pub(crate) struct CheckpointOptions {
     save_note: Option<PathBuf>,
     #[command(flatten)]
     overwrite: OverwriteOption,
+}
+
+#[derive(Serialize)]
+struct CheckpointReport {
+    query: &'static str,
+    vault: String,
+    namespace_name: Option<String>,
+    height: u64,
+    block_time: Option<String>,
+    origin: String,
+    size: u64,
+    root: String,
+    /// Size of the previously stored checkpoint.
+    extends: Option<u64>,
+    signers: usize,
+    signed_at: Timestamp,
+    verified: bool,
 }
 
 /// Fetches a checkpoint, verifies that it extends the stored one, and stores it.
@@ -39,20 +57,20 @@ pub(crate) async fn run(
             .map_err(|error| Failure::file(path, &error))?;
     }
     let context = session.context().await?;
-    let json = json!({
-        "query": QUERY,
-        "vault": vault.to_string(),
-        "namespace_name": context.namespace_name,
-        "height": height,
-        "block_time": block_time,
-        "origin": checkpoint.origin.to_string(),
-        "size": checkpoint.size,
-        "root": checkpoint.root.to_string(),
-        "extends": checked.extended_from,
-        "signers": checked.signers,
-        "signed_at": checked.signed_at,
-        "verified": true,
-    });
+    let json = CheckpointReport {
+        query: QUERY,
+        vault: vault.to_string(),
+        namespace_name: context.namespace_name.clone(),
+        height,
+        block_time: block_time.clone(),
+        origin: checkpoint.origin.to_string(),
+        size: checkpoint.size,
+        root: checkpoint.root.to_string(),
+        extends: checked.extended_from,
+        signers: checked.signers,
+        signed_at: Timestamp::from_seconds(checked.signed_at),
+        verified: true,
+    };
     let extends = match checked.extended_from {
         Some(size) => format!("the previous checkpoint of {size} blocks"),
         None => "nothing: no previous checkpoint is stored".to_owned(),

@@ -2,13 +2,14 @@
 
 use clap::Args;
 use ledger_proto::v1;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::rows::show_plan;
 use crate::args::{GlobalOptions, NoOptions, YesOption};
 use crate::failure::Failure;
-use crate::survey::NodeStatusResult;
-use crate::{names, output, session, survey};
+use crate::move_plan::show_plan;
+use crate::status::SystemMembers;
+use crate::survey::{self, NodeStatusResult};
+use crate::{confirm, output, session};
 
 const MEMBER_COLUMNS: &[&str] = &["node", "address", "role", "leader"];
 
@@ -55,23 +56,15 @@ async fn set_replication_factor(
 
 async fn info(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let client = session::connect(global).await?;
-    let info = client.cluster_info().await?;
-    let member = |member: &v1::ClusterMember| {
-        let role = names::of_wire(member.role().as_str_name(), "CLUSTER_MEMBER_ROLE_");
-        (role, if member.is_leader { "leads" } else { "" })
-    };
-    let rows = info.members.iter().map(|one| {
-        let (role, leads) = member(one);
-        vec![one.node_id.to_string(), one.address.clone(), role, leads.to_owned()]
-    });
-    let members = info.members.iter().map(|one| {
-        let role = member(one).0;
-        json!({
-            "node": one.node_id, "address": one.address, "role": role, "leader": one.is_leader,
-        })
-    });
-    let json = json!({
-        "members": members.collect::<Vec<Value>>(), "leader": info.leader_id, "term": info.term,
+    let json = SystemMembers::of(&client.cluster_info().await?);
+    let rows = json.members.iter().map(|member| {
+        let leader = if member.leader { "leads" } else { "" };
+        vec![
+            member.node.to_string(),
+            member.address.clone(),
+            member.role.clone(),
+            leader.to_owned(),
+        ]
     });
     output::rows(global.format(), MEMBER_COLUMNS, rows.collect(), &json);
     Ok(())
@@ -84,14 +77,19 @@ fn can_raise_feature_level(answers: &[NodeStatusResult]) -> bool {
     answers.iter().all(|answer| answer.node().is_none_or(can))
 }
 
+#[derive(Serialize)]
+struct Raised {
+    feature_level: u32,
+}
+
 /// Raises the cluster's feature level to the highest that all nodes support, and prints it.
 async fn raise_feature_level(options: &YesOption, global: &GlobalOptions) -> Result<(), Failure> {
     if !options.yes && can_raise_feature_level(&survey::query_all_nodes(global).await?.1) {
         let what = "this makes a downgrade to the previous release impossible";
-        output::confirm_final(what, "Finalize the upgrade?")?;
+        confirm::irreversible(what, "Finalize the upgrade?")?;
     }
     let level = session::connect(global).await?.raise_feature_level().await?;
-    let json = json!({ "feature_level": level });
+    let json = Raised { feature_level: level };
     output::facts(global.format(), &[("feature level", level.to_string())], &json);
     Ok(())
 }

@@ -4,15 +4,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::ProgressBar;
-use ledger_proto::v1;
-use serde_json::Value;
 
-use super::status::bytes_text;
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::health::{ClusterHealth, NodeHealth, Severity, ShardHealth};
-use crate::output::Format;
-use crate::{names, output, stdio, survey};
+use crate::health::Severity;
+use crate::output::{self, Format, bytes_text};
+use crate::status::{ClusterStatus, Node, Shard, exit_with};
+use crate::{stdio, time};
 
 const NODE_COLUMNS: &[&str] = &["node", "state", "leads", "replicas", "behind", "disk", "version"];
 const SHARD_COLUMNS: &[&str] = &["shard", "leader", "voters", "problem"];
@@ -22,7 +20,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Args, Debug)]
 pub(crate) struct ClusterStatusOptions {
     /// Wait up to this long for the cluster to become healthy, such as 5m.
-    #[arg(long, value_name = "TIME", value_parser = names::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = time::duration)]
     wait_healthy: Option<Duration>,
 }
 
@@ -31,46 +29,34 @@ pub(crate) async fn run(
     options: &ClusterStatusOptions,
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
-    let health = match options.wait_healthy {
+    let status = match options.wait_healthy {
         Some(time_max) => wait_healthy(global, time_max).await?,
-        None => ask(global).await?,
+        None => ClusterStatus::query(global).await?.1,
     };
     match global.format() {
-        Format::Json => output::document(&health.to_json()),
-        Format::Table => show(&health),
+        Format::Json => output::document(&status),
+        Format::Table => show(&status),
     }
-    exit_with(health.severity())
-}
-
-/// Maps a severity to the command's exit code. The details have already been printed.
-pub(super) fn exit_with(severity: Severity) -> Result<(), Failure> {
-    match severity {
-        Severity::Fine => Ok(()),
-        bad => Err(Failure::reported(bad as u8)),
-    }
-}
-
-async fn ask(global: &GlobalOptions) -> Result<ClusterHealth, Failure> {
-    Ok(ClusterHealth::of(&survey::query_all_nodes(global).await?.1))
+    exit_with(status.severity)
 }
 
 /// Polls until the cluster is healthy or the timeout expires. Fails if no node responds to the last poll.
 async fn wait_healthy(
     global: &GlobalOptions,
     time_max: Duration,
-) -> Result<ClusterHealth, Failure> {
+) -> Result<ClusterStatus, Failure> {
     let begun = Instant::now();
     // Draws nothing unless standard error is a terminal.
     let progress = ProgressBar::new_spinner();
     loop {
-        let answer = ask(global).await;
-        let is_healthy = answer.as_ref().is_ok_and(|health| health.severity() == Severity::Fine);
+        let answer = ClusterStatus::query(global).await.map(|(_, status)| status);
+        let is_healthy = answer.as_ref().is_ok_and(|status| status.severity == Severity::Fine);
         if is_healthy || begun.elapsed() >= time_max {
             progress.finish_and_clear();
             return answer;
         }
         progress.set_message(match &answer {
-            Ok(health) => health.headline(),
+            Ok(status) => status.summary.clone(),
             Err(failure) => failure.message().to_owned(),
         });
         progress.tick();
@@ -78,54 +64,42 @@ async fn wait_healthy(
     }
 }
 
-fn show(health: &ClusterHealth) {
-    stdio::line(&[health.headline()]);
-    let nodes = health.nodes.iter().map(node_row).collect();
-    output::rows(Format::Table, NODE_COLUMNS, nodes, &Value::Null);
-    let bad = health.shards.iter().filter(|shard| shard.problem.is_some());
-    let bad: Vec<Vec<String>> = bad.map(shard_row).collect();
-    if !bad.is_empty() {
-        output::rows(Format::Table, SHARD_COLUMNS, bad, &Value::Null);
+fn show(status: &ClusterStatus) {
+    stdio::line(&[&status.summary]);
+    output::table(NODE_COLUMNS, status.nodes.iter().map(node_row).collect());
+    let problems: Vec<Vec<String>> = status.shards.iter().filter_map(problem_row).collect();
+    if !problems.is_empty() {
+        output::table(SHARD_COLUMNS, problems);
     }
-    for node in &health.nodes {
-        for reason in node.summary.iter().flat_map(|summary| &summary.not_ready) {
+    for node in &status.nodes {
+        for reason in node.process.iter().flat_map(|process| &process.not_ready) {
             stdio::line(&[format!("node {} is not ready: {reason}", node.name)]);
         }
     }
 }
 
-fn node_row(node: &NodeHealth) -> Vec<String> {
+fn node_row(node: &Node) -> Vec<String> {
     let unknown = || "?".to_owned();
-    let behind = node.behind.map_or_else(unknown, |entries| entries.to_string());
-    let row = match &node.summary {
-        None => ["-".to_owned(), unknown(), behind, unknown(), unknown()],
-        Some(summary) => [
-            summary.leaders_count.to_string(),
-            summary.groups_count.to_string(),
-            behind,
-            disk(summary),
-            summary.version.clone(),
-        ],
+    let behind = node.condition.as_ref().and_then(|condition| condition.behind);
+    let behind = behind.map_or_else(unknown, |entries| entries.to_string());
+    let disk = node.disk.map_or_else(unknown, |disk| {
+        let percent = u128::from(disk.used_bytes) * 100 / u128::from(disk.size_bytes);
+        format!("{percent}% of {}", bytes_text(disk.size_bytes))
+    });
+    let (leaders, shards, version) = match &node.process {
+        None => ("-".to_owned(), unknown(), unknown()),
+        Some(process) => {
+            (node.leaders.to_string(), node.shards.to_string(), process.version.clone())
+        }
     };
-    [vec![node.name.clone(), node.state()], row.to_vec()].concat()
+    vec![node.name.clone(), node.state_text(), leaders, shards, behind, disk, version]
 }
 
-fn disk(summary: &v1::NodeSummary) -> String {
-    let size = summary.disk_size_bytes;
-    let used = size.saturating_sub(summary.disk_free_bytes);
-    match u128::from(used).saturating_mul(100).checked_div(u128::from(size)) {
-        Some(percent) => format!("{percent}% of {}", bytes_text(size)),
-        None => "?".to_owned(),
-    }
-}
-
-fn shard_row(shard: &ShardHealth) -> Vec<String> {
-    vec![
-        shard.number.to_string(),
-        shard.leader.clone().unwrap_or_else(|| "-".to_owned()),
-        shard.voters.join(","),
-        shard.problem.clone().unwrap_or_default(),
-    ]
+/// Returns the shard's row if it has a problem.
+fn problem_row(shard: &Shard) -> Option<Vec<String>> {
+    let problem = shard.condition.as_ref()?.problem.clone()?;
+    let leader = shard.leader.clone().unwrap_or_else(|| "-".to_owned());
+    Some(vec![shard.number.to_string(), leader, shard.voters.join(","), problem])
 }
 
 #[cfg(test)]
@@ -134,25 +108,15 @@ mod tests {
     use crate::example::answers;
 
     #[test]
-    fn node_row_shows_unreachable_node() {
-        let health = ClusterHealth::of(&answers(3, &[3], &[&[1, 2, 3]]));
-        let rows: Vec<String> = health.nodes.iter().map(|node| node_row(node).join(" ")).collect();
-        assert_eq!(rows[2], "2 unreachable 35 s - ? ? ? ?");
-        assert!(rows[0].starts_with("0 ready "), "{rows:?}");
-        assert_eq!(node_row(&health.nodes[0]).len(), NODE_COLUMNS.len());
-        assert_eq!(shard_row(&health.shards[0]).len(), SHARD_COLUMNS.len());
-    }
-
-    #[test]
-    fn disk_usage_is_shown_in_percent() {
-        let disk = |size, free| {
-            disk(&v1::NodeSummary {
-                disk_size_bytes: size,
-                disk_free_bytes: free,
-                ..Default::default()
-            })
-        };
-        assert_eq!(disk(50 << 30, 44 << 30), "12% of 50.0 GiB");
-        assert_eq!(disk(0, 0), "?");
+    fn node_row_shows_disk_usage_and_unreachable_node() {
+        let mut responses = answers(3, &[3], &[&[1, 2, 3]]);
+        let node = responses[0].status.as_mut().unwrap().node.as_mut().unwrap();
+        (node.disk_size_bytes, node.disk_free_bytes) = (50 << 30, 44 << 30);
+        let rows: Vec<Vec<String>> =
+            ClusterStatus::of(&responses).nodes.iter().map(node_row).collect();
+        assert_eq!(rows[0], ["0", "ready", "0", "0", "0", "12% of 50.0 GiB", ""]);
+        assert_eq!(rows[1][5], "?", "a disk that has not been measured");
+        assert_eq!(rows[2].join(" "), "2 unreachable 35 s - ? ? ? ?");
+        assert_eq!(rows[0].len(), NODE_COLUMNS.len());
     }
 }

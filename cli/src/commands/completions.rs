@@ -3,7 +3,8 @@
 use clap::{Args, CommandFactory as _};
 use clap_complete::Shell;
 
-use crate::args::{Arguments, GlobalOptions};
+use super::Arguments;
+use crate::args::GlobalOptions;
 use crate::failure::Failure;
 use crate::{program_name, stdio};
 

@@ -11,17 +11,17 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use indicatif::ProgressBar;
 use ledger_client::Client;
-use serde_json::json;
+use serde::Serialize;
 use tar::{Builder, Header};
 
-use super::logs::{self, LevelChoice};
-use super::status;
 use crate::args::{GlobalOptions, OverwriteOption};
 use crate::failure::Failure;
 use crate::files::Output;
-use crate::health::{ClusterHealth, counted};
-use crate::survey::NodeStatusResult;
-use crate::{names, output, survey};
+use crate::health::counted;
+use crate::node_logs::{self, LevelChoice};
+use crate::status::{ClusterStatus, Node, Replica};
+use crate::survey::{self, NodeStatusResult};
+use crate::{json, output, time};
 
 #[derive(Args, Debug)]
 pub(crate) struct DebugBundleOptions {
@@ -35,6 +35,21 @@ pub(crate) struct DebugBundleOptions {
 /// The files of the bundle: path and content.
 type Files = Vec<(String, Vec<u8>)>;
 
+#[derive(Serialize)]
+struct BundleReport {
+    file: String,
+    bytes: u64,
+    nodes: usize,
+    reached: usize,
+}
+
+#[derive(Serialize)]
+struct NodeStatus<'a> {
+    #[serde(flatten)]
+    node: Option<&'a Node>,
+    replicas: Vec<&'a Replica>,
+}
+
 /// Writes the bundle. For an unreachable node, it records the error.
 pub(crate) async fn run(
     options: &DebugBundleOptions,
@@ -42,12 +57,12 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let (client, answers) = survey::query_all_nodes(global).await?;
     let client = client.with_deadline(global.deadline);
-    let health = ClusterHealth::of(&answers);
+    let status = ClusterStatus::of(&answers);
     let progress = ProgressBar::new(answers.len() as u64);
-    let cluster = format!("{:#}\n", health.to_json());
+    let cluster = format!("{}\n", json::pretty(&status));
     let mut files: Files = vec![("cluster.json".to_owned(), cluster.into_bytes())];
     for answer in &answers {
-        files.extend(files_of(&client, answer).await);
+        files.extend(files_of(&client, answer, &status).await);
         progress.inc(1);
     }
     progress.finish_and_clear();
@@ -56,15 +71,15 @@ pub(crate) async fn run(
     let bytes = bytes.map_err(|error| Failure::file(&options.file, &error))?;
     let reached = answers.iter().filter(|answer| answer.status.is_ok()).count();
     let path = options.file.display().to_string();
-    let json = json!({ "file": path, "bytes": bytes, "nodes": answers.len(), "reached": reached });
-    let size = status::bytes_text(bytes);
+    let json = BundleReport { file: path.clone(), bytes, nodes: answers.len(), reached };
+    let size = output::bytes_text(bytes);
     let nodes = format!("{reached} of {}", counted(answers.len() as u64, "node"));
     output::facts(global.format(), &[("file", path), ("size", size), ("nodes", nodes)], &json);
     Ok(())
 }
 
 /// Collects the files of one node. A file that cannot be fetched is replaced by the error.
-async fn files_of(client: &Client, answer: &NodeStatusResult) -> Files {
+async fn files_of(client: &Client, answer: &NodeStatusResult, status: &ClusterStatus) -> Files {
     let name = answer.node().map_or(answer.address.as_str(), |node| &node.name);
     // Addresses contain a colon; node names are already safe in paths.
     let path = |file: &str| format!("nodes/{}/{file}", name.replace([':', '/'], "_"));
@@ -74,7 +89,9 @@ async fn files_of(client: &Client, answer: &NodeStatusResult) -> Files {
             format!("{}: {error}\n", answer.address).into_bytes(),
         )];
     }
-    let status = format!("{:#}\n", status::answer_json(answer));
+    let replicas = status.replicas.iter().filter(|replica| replica.node == name).collect();
+    let status =
+        format!("{}\n", json::pretty(&NodeStatus { node: status.node(name).ok(), replicas }));
     let mut files = vec![(path("status.json"), status.into_bytes())];
     match client.diagnostics_of(&answer.address).await {
         Ok(found) => {
@@ -86,9 +103,9 @@ async fn files_of(client: &Client, answer: &NodeStatusResult) -> Files {
         }
         Err(error) => files.push((path("metrics-error.txt"), format!("{error}\n").into_bytes())),
     }
-    let mut request = logs::request(Duration::MAX, LevelChoice::Trace, "");
+    let mut request = node_logs::request(Duration::MAX, LevelChoice::Trace, "");
     let mut lines = Vec::new();
-    let read = logs::read_on(client, &answer.address, &mut request, &mut lines).await;
+    let read = node_logs::read_on(client, &answer.address, &mut request, &mut lines).await;
     let text: String = lines.iter().map(|line| format!("{}\n", line.text)).collect();
     files.push((path("log.txt"), text.into_bytes()));
     if let Err(error) = read {
@@ -99,7 +116,7 @@ async fn files_of(client: &Client, answer: &NodeStatusResult) -> Files {
 
 /// Writes and commits the archive, and returns its size in bytes.
 fn write(out: Output, files: &Files) -> std::io::Result<u64> {
-    let seconds = names::unix_time().map_or(0, |time| time.as_secs());
+    let seconds = time::unix_time().map_or(0, |time| time.as_secs());
     let mut archive = Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     for (name, content) in files {
         let mut header = Header::new_gnu();

@@ -12,10 +12,10 @@ use ledger_client::files::{
 use ledger_client::{Client, ExportChunk};
 use ledger_types::{VaultRef, printable, printable_json};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::args::{GlobalOptions, VaultChoice};
-use crate::bulk::items::{WriteFault, write_entity, write_relationship};
+use crate::bulk::fault::WriteFault;
+use crate::bulk::items::{write_entity, write_relationship};
 use crate::bulk::{self, FileFormat, csv, format_of};
 use crate::failure::Failure;
 use crate::files::{Output, open_stream};
@@ -229,15 +229,24 @@ fn report(display: &ProgressDisplay, done: &Progress, height: u64) {
     display.tell(*entities + *relationships, &format!("{so_far} at height {height} so far"));
 }
 
+#[derive(Serialize)]
+struct ExportReport<'a> {
+    vault: &'a str,
+    height: u64,
+    entities: u64,
+    relationships: u64,
+    seconds: f64,
+}
+
 fn show(global: &GlobalOptions, done: &Progress, time: Duration) {
     let height = done.height.unwrap_or(0);
-    let json = json!({
-        "vault": done.vault,
-        "height": height,
-        "entities": done.entities,
-        "relationships": done.relationships,
-        "seconds": time.as_secs_f64(),
-    });
+    let json = ExportReport {
+        vault: &done.vault,
+        height,
+        entities: done.entities,
+        relationships: done.relationships,
+        seconds: time.as_secs_f64(),
+    };
     let facts = [
         ("vault", done.vault.clone()),
         ("height", height.to_string()),

@@ -14,14 +14,16 @@ use ledger_proto::v1;
 use ledger_proto::v1::change::Key;
 use ledger_proto::v1::change_filter::Of;
 use ledger_types::{StateKey, VaultRef};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::args::{GlobalOptions, RelationshipParts, VaultChoice};
-use crate::commands::get::state_keys;
 use crate::failure::Failure;
-use crate::output::Format;
+use crate::json::EntityValue;
+use crate::output::{self, Format};
 use crate::progress_display::ProgressDisplay;
-use crate::{names, output, session, verified};
+use crate::time::Timestamp;
+use crate::verified::{self, Provenance};
+use crate::{help, names, session};
 
 #[derive(Args, Debug)]
 pub(crate) struct HistoryOptions {
@@ -39,19 +41,44 @@ pub(crate) struct HistoryOptions {
     #[arg(long, default_value_t = 100)]
     limit: usize,
     /// Block height to start at [default: the latest].
-    #[arg(long, value_name = "HEIGHT")]
+    #[arg(long, value_name = "HEIGHT", help_heading = help::CONSISTENCY)]
     at_height: Option<u64>,
     /// Use a linearizable read, which reflects every previously acknowledged write.
-    #[arg(long, conflicts_with = "at_height")]
+    #[arg(long, conflicts_with = "at_height", help_heading = help::CONSISTENCY)]
     linearizable: bool,
+}
+
+#[derive(Serialize)]
+struct VersionLine {
+    #[serde(flatten)]
+    value: Option<EntityValue>,
+    modified_height: u64,
+    created_height: u64,
+    expires_at: Option<Timestamp>,
+    /// Height of the block that the version was proved against.
+    proved_at: u64,
+    block_time: Option<String>,
+}
+
+#[derive(Serialize)]
+struct RemovalLine {
+    removed_height: u64,
+    block_time: String,
+}
+
+#[derive(Serialize)]
+struct SummaryLine<'a> {
+    #[serde(flatten)]
+    provenance: Provenance,
+    versions: usize,
+    end: &'a str,
 }
 
 /// Shows the versions of one key, from the newest back.
 pub(crate) async fn run(options: &HistoryOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let relationship = options.relationship.clone().or_else(|| options.parts.relationship());
     let relationships: Vec<_> = relationship.into_iter().collect();
-    let names: Vec<String> = options.key.iter().cloned().collect();
-    let keys = state_keys(&relationships, &names)?;
+    let keys = names::state_keys(&relationships, options.key.as_slice())?;
     let [key]: [StateKey; 1] =
         keys.try_into().map_err(|_| Failure::failed("specify either --key or one relationship"))?;
     let session = verified::open(global, &options.vault).await?;
@@ -66,8 +93,8 @@ pub(crate) async fn run(options: &HistoryOptions, global: &GlobalOptions) -> Res
     let format = global.format();
     let versions = match &removal {
         Some(Removal::Proved { header, before }) => {
-            let json = json!({ "removed_height": header.height });
-            show_row(format, header.height, Some(header), "absent", json);
+            let json = RemovalLine { removed_height: header.height, block_time: header.time() };
+            show_row(format, header.height, Some(header), "absent", &json);
             &before.versions
         }
         _ => &history.versions,
@@ -76,9 +103,8 @@ pub(crate) async fn run(options: &HistoryOptions, global: &GlobalOptions) -> Res
     let end = removal.as_ref().map_or_else(|| end_text(&history.end), Removal::text);
     let query = format!("history of {}", display::key(history.key.as_bytes()));
     let context = session.context().await?;
-    let mut json = context.json(&query, &history.block);
-    json["versions"] = json!(versions.len());
-    json["end"] = json!(end);
+    let provenance = context.provenance(&query, &history.block);
+    let json = SummaryLine { provenance, versions: versions.len(), end: &end };
     output::line(format, &[format!("{}; {end}", context.summary(&query, &history.block))], &json);
     Ok(())
 }
@@ -205,15 +231,19 @@ fn removes(change: &v1::Change, key: &StateKey) -> bool {
 
 fn show(format: Format, version: &KeyVersion) {
     let record = &version.record;
-    let (text, mut json) = match &version.value {
-        Some(value) => (verified::value_cell(value), output::value_json(value)),
-        None => (format!("expired at {}", rfc3339(record.expires_at)), json!({})),
+    let text = match &version.value {
+        Some(value) => verified::value_cell(value),
+        None => format!("expired at {}", rfc3339(record.expires_at)),
     };
-    json["modified_height"] = json!(record.modified_height);
-    json["created_height"] = json!(record.created_height);
-    json["expires_at"] = json!(record.expires_at);
-    json["proved_at"] = json!(version.proved_at);
-    show_row(format, record.modified_height, version.header.as_ref(), &text, json);
+    let json = VersionLine {
+        value: version.value.as_deref().map(EntityValue::of),
+        modified_height: record.modified_height,
+        created_height: record.created_height,
+        expires_at: Timestamp::of_expiry(record.expires_at),
+        proved_at: version.proved_at,
+        block_time: version.header.as_ref().map(BlockHeader::time),
+    };
+    show_row(format, record.modified_height, version.header.as_ref(), &text, &json);
 }
 
 /// Prints the key's state after the block at `height`, with the block time if the header is known.
@@ -222,12 +252,12 @@ fn show_row(
     height: u64,
     header: Option<&BlockHeader>,
     text: &str,
-    mut json: Value,
+    json: &impl Serialize,
 ) {
     let time = header.map(BlockHeader::time);
-    json["block_time"] = json!(time);
+
     let cells = [&format!("block {height}"), time.as_deref().unwrap_or("time unknown"), text];
-    output::line(format, &cells, &json);
+    output::line(format, &cells, json);
 }
 
 fn end_text(end: &HistoryEnd) -> String {

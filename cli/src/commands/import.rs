@@ -12,7 +12,6 @@ use ledger_client::files::{IfExists, with_suffix};
 use ledger_client::{Client, Import, VaultSnapshotFault, VaultSnapshotManifest};
 use ledger_types::VaultRef;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::args::{GlobalOptions, VaultChoice};
 use crate::bulk::chunks::{BadLine, Chunks};
@@ -96,15 +95,28 @@ impl FileSummary {
 }
 
 /// Statistics of one run.
+#[derive(Serialize)]
 struct Imported {
-    vault: VaultRef,
-    /// Height of the last block of the import.
-    height: u64,
+    vault: String,
+    chunks: u64,
+    /// Height of the last block of the import. The cluster does not report it for chunks of an earlier run.
+    height: Option<u64>,
     /// Items made durable by this run.
     items_sent: u64,
     /// Items that an earlier run of the same import had made durable.
     items_skipped: u64,
-    time: Duration,
+    items_per_second: u64,
+    seconds: f64,
+}
+
+#[derive(Serialize)]
+struct ImportReport {
+    entities: u64,
+    relationships: u64,
+    bad_lines: u64,
+    dry_run: bool,
+    #[serde(flatten)]
+    imported: Option<Imported>,
 }
 
 pub(crate) async fn run(options: &ImportOptions, global: &GlobalOptions) -> Result<(), Failure> {
@@ -324,11 +336,13 @@ async fn transfer(
     assert_eq!(items_skipped + items_sent, found.items(), "both passes read the same bytes");
     report(items_skipped, items_sent);
     Ok(Imported {
-        vault,
-        height: import.height(),
+        vault: vault.to_string(),
+        chunks: found.chunks,
+        height: Some(import.height()).filter(|height| *height > 0),
         items_sent,
         items_skipped,
-        time: began.elapsed(),
+        items_per_second: rate(items_sent, began.elapsed()),
+        seconds: began.elapsed().as_secs_f64(),
     })
 }
 
@@ -338,32 +352,28 @@ fn rate(items: u64, time: Duration) -> u64 {
 }
 
 fn show(global: &GlobalOptions, found: FileSummary, imported: Option<Imported>) {
-    let FileSummary { chunks, entities, relationships, bad_lines } = found;
-    let mut json = json!({
-        "entities": entities, "relationships": relationships, "bad_lines": bad_lines,
-        "dry_run": imported.is_none(),
-    });
+    let FileSummary { entities, relationships, bad_lines, .. } = found;
+    let json =
+        ImportReport { entities, relationships, bad_lines, dry_run: imported.is_none(), imported };
     let mut facts = vec![
         ("entities", entities.to_string()),
         ("relationships", relationships.to_string()),
         ("bad lines", bad_lines.to_string()),
     ];
-    let Some(Imported { vault, height, items_sent, items_skipped, time }) = imported else {
+    let Some(Imported {
+        vault, height, items_sent, items_skipped, items_per_second, seconds, ..
+    }) = &json.imported
+    else {
         facts.push(("sent", "nothing: this is a dry run".to_owned()));
         return output::facts(global.format(), &facts, &json);
     };
-    let (seconds, per_second) = (time.as_secs_f64(), rate(items_sent, time));
-    json["vault"] = json!(vault.to_string());
-    json["chunks"] = json!(chunks);
-    json["height"] = json!(height);
-    json["items_sent"] = json!(items_sent);
-    json["items_skipped"] = json!(items_skipped);
-    json["items_per_second"] = json!(per_second);
-    json["seconds"] = json!(seconds);
-    facts.push(("vault", vault.to_string()));
-    facts.push(("height", height.to_string()));
-    facts.push(("sent", format!("{items_sent} items in {seconds:.1} s, {per_second} items/s")));
-    if items_skipped > 0 {
+    facts.push(("vault", vault.clone()));
+    facts.extend(height.map(|height| ("height", height.to_string())));
+    facts.push((
+        "sent",
+        format!("{items_sent} items in {seconds:.1} s, {items_per_second} items/s"),
+    ));
+    if *items_skipped > 0 {
         facts.push(("skipped", format!("{items_skipped} items that an earlier run imported")));
     }
     output::facts(global.format(), &facts, &json);

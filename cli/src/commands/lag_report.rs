@@ -1,17 +1,13 @@
 //! `lag-report`: shows the replication lag of each replica, including replicas on unreachable nodes.
 
 use clap::Args;
-use ledger_proto::v1;
 use serde::Serialize;
-use serde_json::json;
 
-use super::cluster_status::exit_with;
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::health::{ClusterHealth, NodeHealth, ShardHealth};
-use crate::output::Format;
-use crate::survey::NodeStatusResult;
-use crate::{output, stdio, survey};
+use crate::output::{self, Format};
+use crate::status::{ClusterStatus, Follower, Node, Replica, Shard, exit_with};
+use crate::stdio;
 
 const COLUMNS: &[&str] = &["shard", "leader", "member", "behind", "last contact", "activity"];
 
@@ -26,90 +22,75 @@ pub(crate) struct LagReportOptions {
 struct Member {
     shard: u64,
     leader: Option<String>,
-    #[serde(rename = "member")]
     node: String,
     /// Replication lag in log entries; `None` if unknown.
     behind: Option<u64>,
     /// Seconds since the last contact with its leader, or with any node.
     silent_seconds: Option<u64>,
-    now: String,
+    activity: String,
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    summary: &'a str,
+    members: &'a [Member],
 }
 
 /// Prints the cluster's health and every lagging member.
 pub(crate) async fn run(options: &LagReportOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let (_, answers) = survey::query_all_nodes(global).await?;
-    let health = ClusterHealth::of(&answers);
-    let mut members = members(&health, &answers);
+    let (_, status) = ClusterStatus::query(global).await?;
+    let mut members = members(&status);
     members.retain(|member| member.behind.is_none_or(|entries| entries >= options.min));
-    let json = json!({
-        "summary": health.headline(),
-        "members": members,
-    });
     if global.format() == Format::Table {
-        stdio::line(&[health.headline()]);
+        stdio::line(&[&status.summary]);
     }
+
+    let json = Report { summary: &status.summary, members: &members };
     output::rows(global.format(), COLUMNS, members.iter().map(row).collect(), &json);
-    exit_with(health.severity())
+    exit_with(status.severity)
 }
 
-/// Returns all members except the leaders, ordered by shard.
-fn members(health: &ClusterHealth, answers: &[NodeStatusResult]) -> Vec<Member> {
-    let groups = |shard: u64| {
-        let statuses = answers.iter().filter_map(|one| one.status.as_ref().ok());
-        statuses.filter_map(move |status| {
-            let mut all = status.system.iter().chain(&status.groups);
-            Some((status.node.as_ref()?.node_id, all.find(|group| group.group == shard)?))
-        })
-    };
-    let member = |shard: &ShardHealth, node: &NodeHealth| {
-        let own = groups(shard.number).find(|(number, _)| *number == node.number);
-        let own = own.map(|(_, group)| group);
-        let led = groups(shard.number).filter(|(_, group)| !group.members.is_empty());
-        let led = led.max_by_key(|(_, group)| group.term);
-        let seen = led.and_then(|(_, group)| {
-            group.members.iter().find(|member| member.node_id == node.number)
-        });
-        // Without a leader, the longest log among the responding nodes is the best estimate.
-        let last = groups(shard.number).map(|(_, group)| group.last_index).max();
-        let lacks = own.zip(last).map(|(own, last)| last.saturating_sub(own.last_index));
-        Member {
-            shard: shard.number,
-            leader: shard.leader.clone(),
-            node: node.name.clone(),
-            behind: seen.map(|member| member.lag_entries).or(lacks),
-            silent_seconds: match seen {
-                Some(member) if member.is_active => Some(0),
-                _ if own.is_some() => Some(0),
-                _ => node.silent_seconds,
-            },
-            now: now(own, seen),
-        }
-    };
+/// Returns all voters except the leaders, ordered by shard.
+fn members(status: &ClusterStatus) -> Vec<Member> {
     let mut all = Vec::new();
-    for shard in &health.shards {
+    for shard in &status.shards {
         let others = shard.voters.iter().filter(|name| shard.leader.as_ref() != Some(name));
-        all.extend(others.filter_map(|name| health.node(name)).map(|node| member(shard, node)));
+        let nodes = others.filter_map(|name| status.node(name).ok());
+        all.extend(nodes.map(|node| member(shard, node, status.replicas_of(shard.number))));
     }
     all
 }
 
-/// Describes the current activity of a member.
-fn now(own: Option<&v1::GroupStatus>, seen: Option<&v1::MemberStatus>) -> String {
+fn member(shard: &Shard, node: &Node, replicas: &[Replica]) -> Member {
+    let own = replicas.iter().find(|replica| replica.node_id == node.id);
+    let leaders = replicas.iter().filter(|replica| !replica.followers.is_empty());
+    let leader = leaders.max_by_key(|replica| replica.term);
+    let progress =
+        leader.and_then(|leader| leader.followers.iter().find(|one| one.node_id == node.id));
+    // Without a leader, the longest log among the responding nodes is the best estimate.
+    let last = replicas.iter().map(|replica| replica.last_index).max();
+    let estimate = own.zip(last).map(|(own, last)| last - own.last_index);
+    let is_in_contact = own.is_some() || progress.is_some_and(|follower| follower.active);
+    Member {
+        shard: shard.number,
+        leader: shard.leader.clone(),
+        node: node.name.clone(),
+        behind: progress.map(|follower| follower.lag_entries).or(estimate),
+        silent_seconds: if is_in_contact { Some(0) } else { node.silent_ms.map(|ms| ms / 1_000) },
+        activity: activity(own, progress),
+    }
+}
+
+/// Describes the current activity of a member, from its own report and its leader's.
+fn activity(own: Option<&Replica>, progress: Option<&Follower>) -> String {
     let Some(own) = own else { return "unreachable".to_owned() };
-    match own.snapshot_phase() {
-        v1::SnapshotPhase::Fetching => return "fetching a snapshot".to_owned(),
-        v1::SnapshotPhase::Installing => return "installing a snapshot".to_owned(),
-        v1::SnapshotPhase::None | v1::SnapshotPhase::Unspecified => {}
-    }
-    if !own.damage.is_empty() {
-        return format!("corrupt: {}", own.damage);
-    }
-    match seen {
-        _ if own.is_asleep => "hibernated".to_owned(),
-        Some(member) if !member.is_active => "unreachable from its leader".to_owned(),
-        Some(member) if member.lag_entries > 0 => "catching up".to_owned(),
-        _ => "-".to_owned(),
-    }
+    let text = match progress {
+        _ if own.hibernated => "hibernated",
+        Some(follower) if !follower.active => "unreachable from its leader",
+        Some(follower) if follower.lag_entries > 0 => "catching up",
+        _ => "-",
+    };
+    own.recovery_texts().next().unwrap_or_else(|| text.to_owned())
 }
 
 fn row(member: &Member) -> Vec<String> {
@@ -123,12 +104,14 @@ fn row(member: &Member) -> Vec<String> {
             Some(0) => "now".to_owned(),
             Some(seconds) => format!("{seconds} s ago"),
         },
-        member.now.clone(),
+        member.activity.clone(),
     ]
 }
 
 #[cfg(test)]
 mod tests {
+    use ledger_proto::v1;
+
     use super::*;
     use crate::example::answers;
 
@@ -144,7 +127,7 @@ mod tests {
             ..v1::MemberStatus::default()
         };
         status.groups[1].members = vec![member(2, 4, true), member(3, 90, false)];
-        let members = members(&ClusterHealth::of(&all), &all);
+        let members = members(&ClusterStatus::of(&all));
         let rows: Vec<String> = members.iter().map(|member| row(member).join(" ")).collect();
         assert_eq!(
             rows,

@@ -9,18 +9,17 @@ use ledger_client::{
     ClientError, Entity, ListOptions, ListSelector, Namespace, Page, Relationship,
     RelationshipFilter, Vault, VerifiedOptions,
 };
-use ledger_proof::display::quoted;
-use ledger_proof::{Query, VerifiedBlock, VerifiedItem, VerifiedItems};
+use ledger_proof::VerifiedItem;
 use ledger_types::{NamespaceId, StateKey};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::args::{GlobalOptions, VaultChoice};
-use crate::commands::examples;
-use crate::commands::get::save;
 use crate::failure::Failure;
-use crate::output::Format;
-use crate::verified::{self, Context};
-use crate::{names, output, session, stdio};
+use crate::help::{self, examples};
+use crate::json::{EntityValue, Id, RelationshipFields};
+use crate::time::Timestamp;
+use crate::verified::items::{Summary, View, show_item};
+use crate::{names, output, session, stdio, verified};
 
 const VAULT_COLUMNS: &[&str] = &["namespace", "number", "vault", "height"];
 const PAGE_ITEMS: u32 = 1_000;
@@ -28,10 +27,10 @@ const PAGE_ITEMS: u32 = 1_000;
 #[derive(Args, Debug)]
 pub(crate) struct ListArguments {
     /// Namespace ID or name. Write id:9 or name:9 to disambiguate.
-    #[arg(long, short = 'n', env = "LEDGER_NAMESPACE", global = true)]
+    #[arg(long, short = 'n', env = "LEDGER_NAMESPACE", help_heading = help::VAULT, global = true)]
     namespace: Option<String>,
     /// Vault ID. Vault 0 holds the namespace-level entities.
-    #[arg(long, short = 'v', env = "LEDGER_VAULT", global = true)]
+    #[arg(long, short = 'v', env = "LEDGER_VAULT", help_heading = help::VAULT, global = true)]
     vault: Option<u64>,
     #[command(subcommand)]
     what: Option<ListCommand>,
@@ -94,10 +93,10 @@ struct ListPages {
     #[arg(long, default_value_t = 0)]
     limit: usize,
     /// Block height to read at [default: the latest].
-    #[arg(long, value_name = "HEIGHT")]
+    #[arg(long, value_name = "HEIGHT", help_heading = help::CONSISTENCY)]
     at_height: Option<u64>,
     /// Use a linearizable read, which reflects every previously acknowledged write.
-    #[arg(long, conflicts_with = "at_height")]
+    #[arg(long, conflicts_with = "at_height", help_heading = help::CONSISTENCY)]
     linearizable: bool,
     /// Trust the responding node instead of verifying that the list is correct and complete.
     #[arg(long)]
@@ -111,6 +110,27 @@ struct ListScope {
     /// Save the proof of the whole list to a file for `verify`.
     #[arg(long, value_name = "FILE", conflicts_with = "unverified")]
     save_proof: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct NamespaceVaults<'a> {
+    namespace: Id,
+    name: &'a str,
+    vaults: Vec<Id>,
+}
+
+#[derive(Serialize)]
+struct UnverifiedEntity<'a> {
+    key: &'a str,
+    #[serde(flatten)]
+    value: EntityValue,
+    version: u64,
+    expires_at: Option<Timestamp>,
+}
+
+#[derive(Serialize)]
+struct ResourceLine<'a> {
+    resource: &'a str,
 }
 
 pub(crate) async fn run(arguments: &ListArguments, global: &GlobalOptions) -> Result<(), Failure> {
@@ -160,10 +180,10 @@ async fn vaults(namespace: Option<&str>, global: &GlobalOptions) -> Result<(), F
         for Vault { vault, height, .. } in &vaults {
             rows.push(row(vault.vault.to_string(), height.to_string()));
         }
-        let numbers: Vec<u64> = vaults.iter().map(|vault| vault.vault.vault.0).collect();
-        all.push(json!({ "namespace": id.0, "name": name, "vaults": numbers }));
+        let vaults = vaults.iter().map(|vault| Id(vault.vault.vault.0)).collect();
+        all.push(NamespaceVaults { namespace: Id(id.0), name, vaults });
     }
-    output::rows(global.format(), VAULT_COLUMNS, rows, &Value::Array(all));
+    output::rows(global.format(), VAULT_COLUMNS, rows, &all);
     if namespaces.is_empty() {
         stdio::complain(
             "no namespaces exist yet; create one with `ledger-cli namespace create NAME`",
@@ -177,7 +197,7 @@ async fn everything(vault: &VaultChoice, global: &GlobalOptions) -> Result<(), F
     for list in [ListSelector::Entities(String::new()), ListSelector::Relationships] {
         let page = &ListPages::default();
         let listing = Listing { list, page, save_proof: None, view: View::All };
-        list_verified(listing, vault, global, |item| Some(item_line(item))).await?;
+        list_verified(listing, vault, global, |_| true).await?;
     }
     Ok(())
 }
@@ -191,15 +211,17 @@ async fn entities(
     if !page.unverified {
         let list = ListSelector::Entities(prefix.clone());
         let listing = Listing { list, page, save_proof: save_proof.as_deref(), view: View::All };
-        return list_verified(listing, vault, global, |item| Some(item_line(item))).await;
+        return list_verified(listing, vault, global, |_| true).await;
     }
     let (client, vault) = session::open(global, vault).await?;
     let mut pages = client.list_entities(vault, prefix, list_options(page))?;
     let show = |entity: &Entity| {
-        let mut json = output::value_json(&entity.value);
-        json["key"] = json!(entity.key);
-        json["version"] = json!(entity.version);
-        json["expires_at"] = json!(entity.expires_at);
+        let json = UnverifiedEntity {
+            key: &entity.key,
+            value: EntityValue::of(&entity.value),
+            version: entity.version,
+            expires_at: Timestamp::of_expiry(entity.expires_at),
+        };
         let value = output::value_text(&entity.value);
         output::line(global.format(), &[entity.key.as_str(), &*value], &json);
     };
@@ -217,11 +239,11 @@ async fn relationships(
         let (list, relation) = relationships_of(options);
         let view = relation.as_deref().map_or(View::All, View::Relation);
         let listing = Listing { list, page, save_proof: save_proof.as_deref(), view };
-        let line = |item: &VerifiedItem| {
-            let (_, found, _) = StateKey::as_relationship(&item.key)?;
-            relation.as_ref().is_none_or(|wanted| wanted == found).then(|| item_line(item))
+        let is_shown = |item: &VerifiedItem| {
+            StateKey::as_relationship(&item.key)
+                .is_some_and(|(_, found, _)| relation.as_ref().is_none_or(|wanted| wanted == found))
         };
-        return list_verified(listing, vault, global, line).await;
+        return list_verified(listing, vault, global, is_shown).await;
     }
     let (client, vault) = session::open(global, vault).await?;
     let filter = RelationshipFilter {
@@ -231,9 +253,8 @@ async fn relationships(
     };
     let mut pages = client.list_relationships(vault, filter, list_options(page))?;
     let show = |item: &Relationship| {
-        let json = json!({
-            "resource": item.resource, "relation": item.relation, "subject": item.subject,
-        });
+        let Relationship { resource, relation, subject } = item;
+        let json = RelationshipFields { resource, relation, subject };
         output::line(global.format(), &[names::show(item)], &json);
     };
     unverified(page, async || pages.next_page().await, show).await
@@ -250,20 +271,19 @@ async fn resources(
         let list = ListSelector::ResourceType(resource_type.clone());
         let listing = Listing { list, page, save_proof: None, view: View::Resources };
         let mut last = String::new();
-        let line = |item: &VerifiedItem| {
-            let (resource, _, _) = StateKey::as_relationship(&item.key)?;
-            if resource == last {
-                return None;
+        let is_shown = |item: &VerifiedItem| match StateKey::as_relationship(&item.key) {
+            Some((resource, _, _)) if resource != last => {
+                resource.clone_into(&mut last);
+                true
             }
-            resource.clone_into(&mut last);
-            Some((vec![verified::name_cell(&last)], json!({ "resource": last })))
+            _ => false,
         };
-        return list_verified(listing, vault, global, line).await;
+        return list_verified(listing, vault, global, is_shown).await;
     }
     let (client, vault) = session::open(global, vault).await?;
     let mut pages = client.list_resources(vault, resource_type, list_options(page))?;
     let show = |resource: &String| {
-        output::line(global.format(), &[resource], &json!({ "resource": resource }));
+        output::line(global.format(), &[resource], &ResourceLine { resource });
     };
     unverified(page, async || pages.next_page().await, show).await
 }
@@ -309,55 +329,13 @@ struct Listing<'a> {
     view: View<'a>,
 }
 
-/// Client-side transformation of the verified list.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum View<'a> {
-    /// All items, so `--limit` also limits how many are fetched.
-    All,
-    /// The relationships with this relation.
-    Relation(&'a str),
-    /// The distinct resources of the relationships.
-    Resources,
-}
-
-/// The last line of a verified list.
-struct Summary<'a> {
-    query: &'a Query,
-    view: View<'a>,
-    /// Items shown.
-    count: usize,
-    /// False if `--limit` truncated the list.
-    is_complete: bool,
-}
-
-impl Summary<'_> {
-    fn show(&self, format: Format, block: &VerifiedBlock, context: &Context) {
-        let Summary { query, view, count, is_complete } = *self;
-        let query = match view {
-            View::All => query.to_string(),
-            View::Relation(relation) => {
-                format!("{query} (filtered on the client by relation {})", quoted(relation))
-            }
-            View::Resources => format!("resources of the {query}"),
-        };
-        let mut json = context.json(&query, block);
-        json["items"] = json!(count);
-        json["complete"] = json!(is_complete);
-        let extent = match is_complete {
-            true => format!("all {count} {query}"),
-            false => format!("only the first {count} (--limit) {query}"),
-        };
-        output::line(format, &[context.summary(&extent, block)], &json);
-    }
-}
-
-/// Lists with proofs; `line` formats an item, or `None` to hide it. A page is shown only after it is verified, and the
+/// Lists with proofs; `is_shown` filters the items. A page is shown only after it is verified, and the
 /// last line states the query and whether the list is complete.
 async fn list_verified(
     listing: Listing<'_>,
     vault: &VaultChoice,
     global: &GlobalOptions,
-    mut line: impl FnMut(&VerifiedItem) -> Option<(Vec<String>, Value)>,
+    mut is_shown: impl FnMut(&VerifiedItem) -> bool,
 ) -> Result<(), Failure> {
     let Listing { list, page, save_proof, view } = listing;
     let session = verified::open(global, vault).await?;
@@ -368,12 +346,18 @@ async fn list_verified(
         min_height: 0,
         at_height: page.at_height,
     };
+    let show = |item: &VerifiedItem| match (view, StateKey::as_relationship(&item.key)) {
+        (View::Resources, Some((resource, _, _))) => {
+            output::line(format, &[verified::name_cell(resource)], &ResourceLine { resource })
+        }
+        _ => show_item(format, item),
+    };
     if let Some(path) = save_proof {
         let list = client.whole_verified_list(vault, list, limit(page), wanted).await?;
-        save(&list.saved_proof, path)?;
-        let lines: Vec<_> = list.items.iter().filter_map(line).collect();
-        lines.iter().for_each(|(cells, json)| output::line(format, cells, json));
-        let summary = Summary { query: &list.query, view, count: lines.len(), is_complete: true };
+        verified::save_proof(&list.saved_proof, path)?;
+        let shown: Vec<_> = list.items.iter().filter(|item| is_shown(item)).collect();
+        shown.iter().copied().for_each(show);
+        let summary = Summary { query: &list.query, view, count: shown.len(), is_complete: true };
         summary.show(format, &list.block, &session.context().await?);
         return Ok(());
     }
@@ -382,11 +366,11 @@ async fn list_verified(
     let mut count = 0;
     let is_complete = 'pages: loop {
         let Some(items) = pages.next_page().await? else { break true };
-        for (cells, json) in items.iter().filter_map(&mut line) {
+        for item in items.iter().filter(|item| is_shown(item)) {
             if count == limit(page) {
                 break 'pages false;
             }
-            output::line(format, &cells, &json);
+            show(item);
             count += 1;
         }
         if count == limit(page) && view == View::All && !pages.is_complete() {
@@ -397,28 +381,6 @@ async fn list_verified(
     let summary = Summary { query: &pages.query(), view, count, is_complete };
     summary.show(format, block, &session.context().await?);
     Ok(())
-}
-
-/// Shows the list of a saved proof, which is always complete and unfiltered.
-pub(crate) fn show_saved(format: Format, list: &VerifiedItems, context: &Context) {
-    for (cells, json) in list.items.iter().map(item_line) {
-        output::line(format, &cells, &json);
-    }
-    let (query, count) = (&list.query(), list.items.len());
-    Summary { query, view: View::All, count, is_complete: true }.show(format, &list.block, context);
-}
-
-/// An item as table cells and as JSON.
-fn item_line(item: &VerifiedItem) -> (Vec<String>, Value) {
-    let mut json = output::value_json(&item.value);
-    verified::add_key(&mut json, &item.key);
-    json["version"] = json!(item.record.modified_height);
-    json["expires_at"] = json!(item.record.expires_at);
-    let mut cells = vec![verified::name_cell(&verified::key_name(&item.key))];
-    if !item.value.is_empty() {
-        cells.push(output::value_text(&item.value).into_owned());
-    }
-    (cells, json)
 }
 
 fn list_options(page: &ListPages) -> ListOptions {

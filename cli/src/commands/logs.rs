@@ -2,43 +2,28 @@
 
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
-use ledger_client::{Client, ClientError};
+use clap::Args;
 use ledger_proto::v1;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
-use super::stepdown::named;
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::health::{ClusterHealth, NodeHealth};
-use crate::output::Format;
-use crate::{names, output, program_name, stdio, survey};
+use crate::node_logs::{self, LevelChoice};
+use crate::output::{self, Format};
+use crate::status::{ClusterStatus, Node};
+use crate::time::{self, Timestamp};
+use crate::{program_name, stdio};
 
 /// Poll interval of `--follow`.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// Fields of a JSON line that are shown before the message, or not at all.
 const NOT_REPEATED: [&str; 6] = ["timestamp", "level", "message", "target", "span", "spans"];
 
-/// Log level.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum LevelChoice {
-    /// Step-by-step tracing; available only if the node was started at this level.
-    Trace,
-    /// Debugging details; available only if the node was started at this level.
-    Debug,
-    /// Normal operation.
-    Info,
-    /// Conditions that may need an operator's attention.
-    Warn,
-    /// Failures.
-    Error,
-}
-
 #[derive(Args, Debug)]
 pub(crate) struct LogsOptions {
-    /// Show only lines newer than this duration, such as 10m or 1h.
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = names::duration)]
-    since: Duration,
+    /// Show only lines newer than a duration, such as 10m, or an RFC 3339 time, such as 2026-03-01T12:00:00Z.
+    #[arg(long, value_name = "DURATION|TIME", default_value = "1h", value_parser = since)]
+    since: Since,
     /// Show only the log of this node.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
@@ -53,33 +38,48 @@ pub(crate) struct LogsOptions {
     follow: bool,
 }
 
+/// The start of the period to show.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Since {
+    Age(Duration),
+    Time(Timestamp),
+}
+
+/// Parses `--since`. A plain number is a duration in seconds.
+fn since(text: &str) -> Result<Since, String> {
+    let since = time::duration(text).map(Since::Age);
+    since.or_else(|_| Timestamp::parse(text).map(Since::Time)).map_err(|_| {
+        "expected a duration such as 10m, or a time such as 2026-03-01T12:00:00Z".to_owned()
+    })
+}
+
 /// A line and the node that wrote it.
-pub(super) struct NodeLine {
+struct NodeLine {
     node: String,
     line: v1::LogLine,
 }
 
 /// Read position in a node's log.
 struct Reader<'a> {
-    node: &'a NodeHealth,
+    node: &'a Node,
     request: v1::GetLogLinesRequest,
 }
 
 /// Prints the logs of all nodes, or of one. Unresponsive nodes are reported on standard error.
 pub(crate) async fn run(options: &LogsOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let (client, answers) = survey::query_all_nodes(global).await?;
+    let (client, status) = ClusterStatus::query(global).await?;
     let client = client.with_deadline(global.deadline);
-    let health = ClusterHealth::of(&answers);
-    let chosen: Vec<&NodeHealth> = match &options.node {
-        Some(name) => vec![named(&health, name)?],
-        None => health.nodes.iter().collect(),
+    // Nodes filter by age on their own clocks, so lines before a given time are dropped by the client instead.
+    let (age_max, start) = match options.since {
+        Since::Age(age) => (age, Timestamp::from_seconds(0)),
+        Since::Time(start) => (Duration::MAX, start),
     };
-    let request = request(options.since, options.level, &options.filter);
+    let request = node_logs::request(age_max, options.level, &options.filter);
     let mut readers = Vec::new();
-    for node in chosen {
-        match node.summary {
-            Some(_) => readers.push(Reader { node, request: request.clone() }),
-            None => complain(&format!("node {} did not respond; its log is omitted", node.name)),
+    for node in status.select(options.node.as_deref())? {
+        match node.is_reachable() {
+            true => readers.push(Reader { node, request: request.clone() }),
+            false => complain(&format!("node {} did not respond; its log is omitted", node.name)),
         }
     }
     if readers.is_empty() {
@@ -89,13 +89,15 @@ pub(crate) async fn run(options: &LogsOptions, global: &GlobalOptions) -> Result
         let mut lines = Vec::new();
         for reader in &mut readers {
             let (node, mut read) = (reader.node, Vec::new());
-            let ended = read_on(&client, &node.address, &mut reader.request, &mut read).await;
+            let ended =
+                node_logs::read_on(&client, &node.address, &mut reader.request, &mut read).await;
             let named = |line| NodeLine { node: node.name.clone(), line };
             lines.extend(read.into_iter().map(named));
             if let Err(error) = ended {
                 complain(&format!("node {}: {error}", node.name));
             }
         }
+        lines.retain(|one| Timestamp::from_nanos(one.line.unix_ns) >= start);
         lines.sort_by_key(|one| one.line.unix_ns);
         lines.iter().for_each(|line| show(line, global.format()));
         if !options.follow {
@@ -109,45 +111,6 @@ fn complain(what: &str) {
     stdio::complain(format_args!("{}: {what}", program_name()));
 }
 
-/// Builds the request for all matching lines newer than `since`.
-pub(super) fn request(
-    since: Duration,
-    level: LevelChoice,
-    contains: &str,
-) -> v1::GetLogLinesRequest {
-    let level = match level {
-        LevelChoice::Trace => v1::LogLevel::Trace,
-        LevelChoice::Debug => v1::LogLevel::Debug,
-        LevelChoice::Info => v1::LogLevel::Info,
-        LevelChoice::Warn => v1::LogLevel::Warn,
-        LevelChoice::Error => v1::LogLevel::Error,
-    };
-    v1::GetLogLinesRequest {
-        after_number: 0,
-        max_age_seconds: since.as_secs().max(1),
-        level_min: level.into(),
-        contains: contains.to_owned(),
-    }
-}
-
-/// Fetches all remaining pages into `lines` and advances the request. On error, `lines` keeps what was fetched so far.
-pub(super) async fn read_on(
-    client: &Client,
-    address: &str,
-    request: &mut v1::GetLogLinesRequest,
-    lines: &mut Vec<v1::LogLine>,
-) -> Result<(), ClientError> {
-    loop {
-        let page = client.log_lines_of(address, request).await?;
-        lines.extend(page.lines);
-        // The cursor is past the old lines. Drop the age limit, so that a slow response does not exclude later lines.
-        (request.after_number, request.max_age_seconds) = (page.last_number, 0);
-        if page.is_last {
-            return Ok(());
-        }
-    }
-}
-
 fn show(line: &NodeLine, format: Format) {
     let fields: Option<Map<String, Value>> = serde_json::from_str(&line.line.text).ok();
     match (format, fields) {
@@ -155,8 +118,8 @@ fn show(line: &NodeLine, format: Format) {
             let mut fields = fields.unwrap_or_else(|| {
                 Map::from_iter([("message".to_owned(), Value::from(line.line.text.as_str()))])
             });
-            fields.insert("node".to_owned(), json!(line.node));
-            output::line::<&str>(format, &[], &Value::Object(fields));
+            fields.insert("node".to_owned(), Value::from(line.node.as_str()));
+            output::line::<&str>(format, &[], &fields);
         }
         (Format::Table, Some(fields)) => stdio::line(&[readable(&line.node, &fields)]),
         (Format::Table, None) => stdio::line(&[format!("node {}  {}", line.node, line.line.text)]),
@@ -181,6 +144,13 @@ fn readable(node: &str, fields: &Map<String, Value>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn since_accepts_duration_or_time() {
+        assert_eq!(since("90"), Ok(Since::Age(Duration::from_secs(90))));
+        assert_eq!(since("1970-01-01T00:01:30Z"), Ok(Since::Time(Timestamp::from_seconds(90))));
+        assert!(since("yesterday").is_err());
+    }
 
     #[test]
     fn json_lines_become_readable() {

@@ -2,12 +2,14 @@
 
 use clap::Args;
 use ledger_client::Namespace;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::args::{GlobalOptions, YesOption};
 use crate::failure::Failure;
+use crate::json::Id;
 use crate::names::{self, NamespaceChoice};
-use crate::{output, session};
+use crate::time::Timestamp;
+use crate::{confirm, output, session};
 
 const COLUMNS: &[&str] = &["namespace", "name", "shard", "status", "nodes"];
 
@@ -34,6 +36,12 @@ pub(crate) struct CreateOptions {
     name: String,
 }
 
+#[derive(Serialize)]
+struct Created<'a> {
+    namespace: Id,
+    name: &'a str,
+}
+
 async fn create(options: &CreateOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let name = &options.name;
     if let NamespaceChoice::Either(_) = names::namespace(name) {
@@ -43,7 +51,7 @@ async fn create(options: &CreateOptions, global: &GlobalOptions) -> Result<(), F
     }
     let id = session::connect(global).await?.create_namespace(name).await?;
     let facts = [("namespace", id.to_string()), ("name", name.clone())];
-    output::facts(global.format(), &facts, &json!({ "namespace": id.0, "name": name }));
+    output::facts(global.format(), &facts, &Created { namespace: Id(id.0), name });
     Ok(())
 }
 
@@ -60,7 +68,8 @@ async fn list(options: &ListOptions, global: &GlobalOptions) -> Result<(), Failu
         true => client.namespaces_with_deleted().await?,
         false => client.namespaces().await?,
     };
-    output::records(global.format(), COLUMNS, &all.iter().map(to_json).collect());
+    let all: Vec<NamespaceInfo> = all.into_iter().map(NamespaceInfo::of).collect();
+    output::rows(global.format(), COLUMNS, all.iter().map(NamespaceInfo::row).collect(), &all);
     Ok(())
 }
 
@@ -72,15 +81,22 @@ pub(crate) struct DeleteOptions {
     confirmation: YesOption,
 }
 
+#[derive(Serialize)]
+struct Deleted {
+    namespace: Id,
+    deleted_at: Timestamp,
+}
+
 async fn delete(options: &DeleteOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let client = session::connect(global).await?;
     let id = session::namespace_to_change(&client, &options.namespace).await?;
     if !options.confirmation.yes {
         let name = client.namespace(id).await?.name;
-        output::confirm(&format!("namespace {id}, named {name}"))?;
+        confirm::deletion(&format!("namespace {id}, named {name}"))?;
     }
-    let deleted_at_ns = client.delete_namespace(id).await?;
-    output::deletion(global.format(), "namespace", &id.to_string(), deleted_at_ns);
+    let deleted_at = Timestamp::from_nanos(client.delete_namespace(id).await?);
+    let facts = [("namespace", id.to_string()), ("deleted at", deleted_at.to_string())];
+    output::facts(global.format(), &facts, &Deleted { namespace: Id(id.0), deleted_at });
     Ok(())
 }
 
@@ -93,16 +109,38 @@ pub(crate) struct GetOptions {
 async fn get(options: &GetOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let client = session::connect(global).await?;
     let id = session::namespace(&client, &options.namespace).await?;
-    output::records(global.format(), COLUMNS, &to_json(&client.namespace(id).await?));
+    let found = NamespaceInfo::of(client.namespace(id).await?);
+    output::rows(global.format(), COLUMNS, vec![found.row()], &found);
     Ok(())
 }
 
-fn to_json(namespace: &Namespace) -> Value {
-    json!({
-        "namespace": namespace.id.0,
-        "name": namespace.name,
-        "shard": namespace.shard.0,
-        "status": names::of_wire(namespace.status.as_str_name(), "NAMESPACE_STATUS_"),
-        "nodes": namespace.nodes,
-    })
+#[derive(Serialize)]
+struct NamespaceInfo {
+    namespace: Id,
+    name: String,
+    shard: u64,
+    status: String,
+    nodes: Vec<String>,
+}
+
+impl NamespaceInfo {
+    fn of(namespace: Namespace) -> NamespaceInfo {
+        NamespaceInfo {
+            namespace: Id(namespace.id.0),
+            name: namespace.name,
+            shard: namespace.shard.0,
+            status: names::of_wire(namespace.status.as_str_name(), "NAMESPACE_STATUS_"),
+            nodes: namespace.nodes,
+        }
+    }
+
+    fn row(&self) -> Vec<String> {
+        vec![
+            self.namespace.0.to_string(),
+            self.name.clone(),
+            self.shard.to_string(),
+            self.status.clone(),
+            self.nodes.join(","),
+        ]
+    }
 }

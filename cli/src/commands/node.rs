@@ -1,26 +1,24 @@
 //! `node`: lists, drains and decommissions nodes.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use clap::Args;
 use ledger_client::Client;
 use ledger_proto::v1;
 use ledger_types::NodeId;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::leaderless;
-use super::rows::{NODE_COLUMNS, moving_texts, node_json, node_row, show_plan};
 use crate::args::{GlobalOptions, NoOptions, YesOption};
 use crate::failure::Failure;
-use crate::output::Format;
-use crate::survey::Answered;
-use crate::{names, output, session, stdio, survey};
+use crate::move_plan::show_plan;
+use crate::output::{self, Format, bytes_text};
+use crate::polling::{FAILURES_MAX, POLL_INTERVAL};
+use crate::status::{ClusterStatus, Node, ReplicaCopy};
+use crate::survey::{self, Answered};
+use crate::{confirm, names, session, stdio};
 
-/// Poll interval of `--wait`.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Consecutive failed polls that `--wait` tolerates, because the leader of `_system` may be one of the departing nodes.
-pub(super) const FAILURES_MAX: u32 = 6;
+const COLUMNS: &[&str] =
+    &["node", "name", "state", "zone", "shards", "leaders", "disk", "writes/s", "last seen"];
 
 commands! {
     NodeCommand {
@@ -44,17 +42,49 @@ commands! {
 
 async fn list(_: &NoOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let question = |client: Client| async move { client.list_nodes(false).await };
-    let answer = match Box::pin(survey::ask_leader(global, question)).await? {
-        Answered::Leader(answer) => answer,
-        Answered::Others(error, answers) => return leaderless::nodes(global, &error, &answers),
-    };
-    let nodes: Vec<Value> = answer.nodes.iter().map(node_json).collect();
-    let json = json!({ "nodes": nodes, "obstacles": answer.obstacles });
-    output::rows(global.format(), NODE_COLUMNS, answer.nodes.iter().map(node_row).collect(), &json);
-    if global.format() == Format::Table {
-        answer.obstacles.iter().for_each(|obstacle| stdio::line(&[format!("waits: {obstacle}")]));
+    match Box::pin(survey::ask_leader(global, question)).await? {
+        Answered::Leader(listed) => {
+            let nodes: Vec<Node> = listed.nodes.iter().map(Node::of_listed).collect();
+            show(global.format(), &nodes, &listed.obstacles);
+            if global.format() == Format::Table {
+                listed.obstacles.iter().for_each(|one| stdio::line(&[format!("blocked: {one}")]));
+            }
+            Ok(())
+        }
+        Answered::Others(error, responses) => {
+            let status = ClusterStatus::of(&responses);
+            show(global.format(), &status.nodes, &[status.fallback_warning(&error)]);
+            status.exit_after_fallback(&error)
+        }
     }
-    Ok(())
+}
+
+#[derive(Serialize)]
+struct NodeList<'a> {
+    nodes: &'a [Node],
+    blockers: &'a [String],
+}
+
+fn show(format: Format, nodes: &[Node], blockers: &[String]) {
+    output::rows(format, COLUMNS, nodes.iter().map(row).collect(), &NodeList { nodes, blockers });
+}
+
+fn row(node: &Node) -> Vec<String> {
+    let disk = node
+        .disk
+        .map(|disk| format!("{} of {}", bytes_text(disk.used_bytes), bytes_text(disk.size_bytes)));
+    let writes = node.membership.as_ref().map(|member| member.writes_per_second.to_string());
+    vec![
+        node.id.to_string(),
+        node.name.clone(),
+        node.state_text(),
+        node.zone.clone(),
+        node.shards.to_string(),
+        node.leaders.to_string(),
+        disk.unwrap_or_default(),
+        writes.unwrap_or_else(|| "?".to_owned()),
+        node.silent_ms.map_or_else(|| "not yet".to_owned(), |ms| format!("{} s ago", ms / 1_000)),
+    ]
 }
 
 #[derive(Args, Debug)]
@@ -105,7 +135,7 @@ async fn decommission(
     let client = session::connect(global).await?;
     let nodes = resolve(&client, &options.nodes).await?;
     if !options.dry_run && !options.confirmation.yes {
-        output::confirm(&format!("the membership and replicas of {}", options.nodes.join(", ")))?;
+        confirm::deletion(&format!("the membership and replicas of {}", options.nodes.join(", ")))?;
     }
     let plan = client.decommission_nodes(&nodes, options.dry_run).await?;
     show_plan(global.format(), &plan);
@@ -147,7 +177,8 @@ async fn wait(
         let names: Vec<&str> = left.iter().map(|node| node.name.as_str()).collect();
         // Used only for progress output, so errors are ignored.
         let moving = moving_texts(&client.list_shards().await.unwrap_or_default(), &names);
-        let obstacles = answer.obstacles.iter().map(|obstacle| format!("waits: {obstacle}"));
+        let obstacles =
+            answer.obstacles.iter().map(|obstacle| format!("waits on a blocker: {obstacle}"));
         let text = counts.chain(moving).chain(obstacles).collect::<Vec<_>>().join("; ");
         if text != told && format == Format::Table {
             stdio::line(&[&text]);
@@ -192,9 +223,45 @@ fn of_zone(nodes: &[v1::OperatedNode], zone: &str) -> Result<Vec<NodeId>, String
     })
 }
 
+/// Describes the transfers that move replicas off the nodes in `from`. Progress is rounded down to ten percent, because
+/// the text is printed whenever it changes.
+fn moving_texts(shards: &[v1::OperatedShard], from: &[&str]) -> Vec<String> {
+    let leaves = |shard: &&v1::OperatedShard| {
+        shard.removing.iter().any(|node| from.contains(&node.as_str()))
+    };
+    let moving = shards.iter().filter(leaves).flat_map(|shard| {
+        shard.copies.iter().map(move |copy| {
+            let percent = ReplicaCopy::of(copy).percent() / 10 * 10;
+            format!("moving shard {} to {}, {percent} %", shard.shard, copy.node)
+        })
+    });
+    moving.collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn row_of_fallback_shows_only_reported_values() {
+        let responses = crate::example::answers(3, &[1], &[&[1, 2, 3], &[1, 2, 3], &[2, 3]]);
+        let cells = row(&ClusterStatus::of(&responses).nodes[0]);
+        assert_eq!(cells.join("|"), "1|0|unreachable 35 s||2|0||?|35 s ago");
+        assert_eq!(cells.len(), COLUMNS.len());
+    }
+
+    #[test]
+    fn moving_texts_round_progress_down() {
+        let copy = v1::ReplicaCopy { node: "3".to_owned(), received_bytes: 99, bytes: 100 };
+        let shards = [v1::OperatedShard {
+            shard: 5,
+            removing: vec!["0".to_owned()],
+            copies: vec![copy],
+            ..v1::OperatedShard::default()
+        }];
+        assert_eq!(moving_texts(&shards, &["1", "0"]), ["moving shard 5 to 3, 90 %"]);
+        assert!(moving_texts(&shards, &["3"]).is_empty());
+    }
 
     #[test]
     fn nodes_are_chosen_by_name_number_and_zone() {

@@ -7,11 +7,11 @@ use clap::Args;
 use ledger_client::{Relationship, WriteAck};
 use ledger_types::limits::VALUE_BYTES_MAX;
 use ledger_types::{Condition, Operation, Outcome, VaultRef};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::args::{GlobalOptions, RelationshipParts, VaultChoice};
 use crate::failure::Failure;
-use crate::{files, names, output, session};
+use crate::{files, help, names, output, session, time};
 
 /// The options that describe an entity. Relationships have no value, expiry or condition.
 const ENTITY_OPTIONS: [&str; 10] = [
@@ -30,6 +30,8 @@ const ENTITY_OPTIONS: [&str; 10] = [
 #[derive(Args, Debug)]
 #[command(mut_args(|option| match option.get_id().as_str() {
     "relationships" | "resource" | "relation" | "subject" => option.conflicts_with_all(ENTITY_OPTIONS),
+    id if id.starts_with("if_") => option.help_heading(help::CONDITION),
+    id if ENTITY_OPTIONS.contains(&id) => option.help_heading(help::ENTITY),
     _ => option,
 }))]
 pub(crate) struct PutOptions {
@@ -54,10 +56,10 @@ pub(crate) struct PutOptions {
     #[arg(long, requires = "key", value_name = "FILE")]
     value_file: Option<PathBuf>,
     /// Time to live of the entity, such as 10m.
-    #[arg(long, requires = "key", value_parser = names::duration, conflicts_with = "expires_at")]
+    #[arg(long, requires = "key", value_parser = time::duration, conflicts_with = "expires_at")]
     ttl: Option<Duration>,
-    /// Expiry time of the entity, in Unix seconds.
-    #[arg(long, requires = "key", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Expiry time of the entity, as RFC 3339 (2026-03-01T12:00:00Z) or Unix seconds.
+    #[arg(long, requires = "key", value_name = "TIME", value_parser = time::expiry)]
     expires_at: Option<u64>,
     #[command(flatten)]
     condition: ConditionOptions,
@@ -97,7 +99,7 @@ pub(crate) struct DeleteOptions {
 /// Sets an entity or creates relationships.
 pub(crate) async fn put(options: &PutOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let mut operations: Vec<Operation> =
-        given(&options.relationships, &options.parts).map(create).collect();
+        options.parts.after(&options.relationships).into_iter().map(create).collect();
     if options.key.is_none() && operations.is_empty() {
         return Err(Failure::failed("specify --key with a value, or at least one relationship"));
     }
@@ -117,10 +119,11 @@ pub(crate) async fn put(options: &PutOptions, global: &GlobalOptions) -> Result<
 }
 
 pub(crate) async fn delete(options: &DeleteOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let relationships = given(&options.relationships, &options.parts).map(|relationship| {
-        let Relationship { resource, relation, subject } = relationship;
-        Operation::DeleteRelationship { resource, relation, subject }
-    });
+    let relationships =
+        options.parts.after(&options.relationships).into_iter().map(|relationship| {
+            let Relationship { resource, relation, subject } = relationship;
+            Operation::DeleteRelationship { resource, relation, subject }
+        });
     let entities = options.keys.iter().map(|key| Operation::DeleteEntity { key: key.clone() });
     let operations: Vec<Operation> = relationships.chain(entities).collect();
     if operations.is_empty() {
@@ -130,14 +133,6 @@ pub(crate) async fn delete(options: &DeleteOptions, global: &GlobalOptions) -> R
     let receipt = client.write(vault, operations).await?;
     show(global, vault, &receipt);
     Ok(())
-}
-
-/// Relationships from both forms of arguments.
-pub(crate) fn given<'a>(
-    whole: &'a [Relationship],
-    parts: &'a RelationshipParts,
-) -> impl Iterator<Item = Relationship> + 'a {
-    whole.iter().cloned().chain(parts.relationship())
 }
 
 fn create(relationship: Relationship) -> Operation {
@@ -162,7 +157,7 @@ fn value(options: &PutOptions) -> Result<Vec<u8>, Failure> {
 
 fn expires_at(options: &PutOptions) -> Result<u64, Failure> {
     let Some(ttl) = options.ttl else { return Ok(options.expires_at.unwrap_or(0)) };
-    Ok(expiry_for_ttl(names::unix_time()?, ttl))
+    Ok(expiry_for_ttl(time::unix_time()?, ttl))
 }
 
 /// Returns the expiry time for `ttl`, rounded up because an entity expires at the start of its expiry second.
@@ -181,15 +176,24 @@ fn condition(options: &ConditionOptions) -> Option<Condition> {
     options.if_version.map(Condition::Version).or_else(value)
 }
 
+#[derive(Serialize)]
+struct WriteReport<'a> {
+    vault: String,
+    height: u64,
+    tx_id: String,
+    sequence: u64,
+    outcomes: &'a [&'a str],
+}
+
 fn show(global: &GlobalOptions, vault: VaultRef, receipt: &WriteAck) {
     let outcomes: Vec<&str> = receipt.outcomes.iter().copied().map(Outcome::name).collect();
-    let json = json!({
-        "vault": vault.to_string(),
-        "height": receipt.height,
-        "tx_id": receipt.tx_id.to_string(),
-        "sequence": receipt.sequence,
-        "outcomes": outcomes,
-    });
+    let json = WriteReport {
+        vault: vault.to_string(),
+        height: receipt.height,
+        tx_id: receipt.tx_id.to_string(),
+        sequence: receipt.sequence,
+        outcomes: &outcomes,
+    };
     let facts = [
         ("vault", vault.to_string()),
         ("height", receipt.height.to_string()),

@@ -4,16 +4,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 use ledger_client::VerifiedTransaction;
-use ledger_proof::{TransactionChoice, display};
+use ledger_proof::TransactionChoice;
 use ledger_types::TxId;
-use serde_json::json;
 
 use crate::args::{GlobalOptions, VaultChoice};
-use crate::commands::get::save;
 use crate::failure::Failure;
-use crate::output::Format;
-use crate::verified::{self, Context};
-use crate::{names, output};
+use crate::{names, verified};
 
 #[derive(Args, Debug)]
 pub(crate) struct ReceiptOptions {
@@ -43,37 +39,9 @@ pub(crate) async fn run(options: &ReceiptOptions, global: &GlobalOptions) -> Res
     let vault = session.vault;
     let receipt = session.client.receipt(vault, options.height, transaction).await?;
     if let Some(path) = &options.save_proof {
-        save(&receipt.saved_proof(), path)?;
+        verified::save_proof(&receipt.saved_proof(), path)?;
     }
     let checked = VerifiedTransaction { vault, index: receipt.index(), proved: receipt.proved };
-    show(global.format(), &checked, &session.context().await?);
+    verified::transaction::show(global.format(), &checked, &session.context().await?);
     Ok(())
-}
-
-/// Shows a verified receipt, and which signatures it has.
-pub(crate) fn show(format: Format, checked: &VerifiedTransaction, context: &Context) {
-    let (block, transaction) = (&checked.proved.block, &checked.proved.transaction);
-    let operations: Vec<String> = transaction.operations.iter().map(display::operation).collect();
-    let query = checked.query().to_string();
-    let mut json = context.json(&query, block);
-    json["index"] = json!(checked.index);
-    json["transactions"] = json!(block.header.tx_count);
-    json["tx_id"] = json!(transaction.tx_id.to_string());
-    json["client"] = json!(transaction.client);
-    json["actor"] = json!(transaction.actor);
-    json["sequence"] = json!(transaction.assigned_sequence);
-    json["time"] = json!(transaction.timestamp_ns / 1_000_000_000);
-    json["operations"] = json!(operations);
-    let mut facts = vec![
-        ("query", query),
-        ("vault", verified::vault_text(checked.vault, context.namespace_name.as_deref())),
-        ("block", block.header.height.to_string()),
-        ("block time", block.header.time()),
-        ("transaction", transaction.tx_id.to_string()),
-        ("index", format!("{} of {}", checked.index, block.header.tx_count)),
-        ("client", transaction.client.clone()),
-    ];
-    facts.extend(operations.into_iter().map(|text| ("operation", text)));
-    facts.push(("verified", context.signatures(block.counted.keys, block.counted.oldest_time)));
-    output::facts(format, &facts, &json);
 }

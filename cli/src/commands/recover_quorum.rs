@@ -4,21 +4,22 @@
 //! `_system` is recovered first, because it records the recovery of all other shards. Nothing changes unless the
 //! operator confirms with the cluster ID.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
 use ledger_client::{Client, ClientError};
 use ledger_proto::v1;
 use ledger_types::NodeId;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::health::ClusterHealth;
-use crate::output::Format;
+use crate::output::{self, Format};
 use crate::progress_display::ProgressDisplay;
-use crate::survey::NodeStatusResult;
-use crate::{names, output, stdio, survey};
+use crate::status::ClusterStatus;
+use crate::survey::{self, NodeStatusResult};
+use crate::time::Timestamp;
+use crate::{names, stdio};
 
 /// The blocker that a node returns for a confirmed request from another machine.
 const ELSEWHERE: &str = "REMOTE_REQUEST";
@@ -45,19 +46,19 @@ pub(crate) async fn run(
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
     let (client, answers) = survey::query_all_nodes(global).await?;
-    let health = ClusterHealth::of(&answers);
+    let status = ClusterStatus::of(&answers);
     let known: Vec<(&str, NodeId)> =
-        health.nodes.iter().map(|node| (node.name.as_str(), NodeId(node.number))).collect();
+        status.nodes.iter().map(|node| (node.name.as_str(), NodeId(node.id))).collect();
     let lost = options.lost.iter().map(|name| names::node(&known, name).map_err(Failure::usage));
     let lost = lost.collect::<Result<Vec<NodeId>, Failure>>()?;
-    let members = answers.iter().filter_map(NodeStatusResult::node);
-    let cluster = members.map(|node| node.cluster_id.clone()).find(|id| !id.is_empty());
+    let members = status.nodes.iter().filter_map(|node| node.process.as_ref());
+    let cluster = members.map(|process| process.cluster.clone()).find(|id| !id.is_empty());
     let cluster = cluster.ok_or_else(|| Failure::failed("no node belongs to a cluster"))?;
-    let has_directory = health.shards.iter().any(|shard| shard.number == 0 && shard.has_majority);
+    let has_directory = status.shards.iter().any(|shard| shard.number == 0 && shard.has_quorum());
     let Some(confirmed) = &options.confirm else {
         let shards = match has_directory {
             true => client.plan_quorum_recovery(&lost).await?.shards,
-            false => left(&answers, &health),
+            false => left(&status),
         };
         show(global.format(), &shards, false);
         let lost = options.lost.join(", ");
@@ -142,21 +143,17 @@ async fn wait(client: &Client, lost: &[NodeId]) -> Result<(), Failure> {
 }
 
 /// Derives the surviving replicas of shards without a quorum from node statuses, for when `_system` is unavailable.
-fn left(answers: &[NodeStatusResult], health: &ClusterHealth) -> Vec<v1::RecoveredShard> {
-    let without = health.shards.iter().filter(|shard| !shard.has_majority);
+fn left(status: &ClusterStatus) -> Vec<v1::RecoveredShard> {
+    let without = status.shards.iter().filter(|shard| !shard.has_quorum());
     let shards = without.map(|shard| {
-        let replicas = answers.iter().filter_map(|answer| {
-            let status = answer.status.as_ref().ok()?;
-            let mut groups = status.system.iter().chain(&status.groups);
-            let group = groups.find(|group| group.group == shard.number)?;
-            Some(v1::SurvivingReplica {
-                node: status.node.as_ref()?.name.clone(),
+        let replicas =
+            status.replicas_of(shard.number).iter().map(|replica| v1::SurvivingReplica {
+                node: replica.node.clone(),
                 // A status reports the current term, not the term of the last log entry.
                 last_term: 0,
-                last_index: group.last_index,
+                last_index: replica.last_index,
                 last_command_unix_ns: 0,
-            })
-        });
+            });
         let mut survivors: Vec<v1::SurvivingReplica> = replicas.collect();
         survivors.sort_by_key(|one| std::cmp::Reverse(one.last_index));
         v1::RecoveredShard { shard: shard.number, vaults: shard.vaults, survivors }
@@ -164,10 +161,33 @@ fn left(answers: &[NodeStatusResult], health: &ClusterHealth) -> Vec<v1::Recover
     shards.collect()
 }
 
+#[derive(Serialize)]
+struct Report<'a> {
+    recovered: bool,
+    shards: Vec<ShardReport<'a>>,
+}
+
+#[derive(Serialize)]
+struct ShardReport<'a> {
+    shard: u64,
+    vaults: u64,
+    survivors: Vec<Survivor<'a>>,
+}
+
+#[derive(Serialize)]
+struct Survivor<'a> {
+    node: &'a str,
+    last_term: u64,
+    last_index: u64,
+    last_write: Option<Timestamp>,
+}
+
 fn show(format: Format, shards: &[v1::RecoveredShard], is_done: bool) {
-    let json: Vec<Value> = shards.iter().map(to_json).collect();
     if format == Format::Json {
-        return output::document(&json!({ "recovered": is_done, "shards": json }));
+        return output::document(&Report {
+            recovered: is_done,
+            shards: shards.iter().map(shard_report).collect(),
+        });
     }
     if shards.is_empty() {
         return stdio::line(&["every shard has a quorum without these nodes"]);
@@ -179,7 +199,7 @@ fn show(format: Format, shards: &[v1::RecoveredShard], is_done: bool) {
         }
     };
     stdio::line(&[said]);
-    output::rows(format, COLUMNS, shards.iter().map(row).collect(), &Value::Null);
+    output::table(COLUMNS, shards.iter().map(row).collect());
 }
 
 fn row(shard: &v1::RecoveredShard) -> Vec<String> {
@@ -193,34 +213,26 @@ fn row(shard: &v1::RecoveredShard) -> Vec<String> {
         shard.vaults.to_string(),
         best.map_or_else(none, |one| format!("node {}", one.node)),
         best.map_or_else(none, |one| one.last_index.to_string()),
-        best.map_or_else(none, |one| age(one.last_command_unix_ns)),
+        best.map_or_else(none, |one| {
+            last_write(one).map_or_else(|| "?".to_owned(), |time| time.to_string())
+        }),
         if others.is_empty() { none() } else { others.join(", ") },
     ]
 }
 
-/// Formats the age of a timestamp.
-fn age(unix_ns: u64) -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    match unix_ns {
-        0 => "?".to_owned(),
-        _ => format!("{} s ago", now.saturating_sub(Duration::from_nanos(unix_ns)).as_secs()),
-    }
+/// The time of a replica's last command, if it is known.
+fn last_write(replica: &v1::SurvivingReplica) -> Option<Timestamp> {
+    (replica.last_command_unix_ns != 0).then(|| Timestamp::from_nanos(replica.last_command_unix_ns))
 }
 
-fn to_json(shard: &v1::RecoveredShard) -> Value {
-    let survivors = shard.survivors.iter().map(|one| {
-        json!({
-            "node": one.node,
-            "last_term": one.last_term,
-            "last_index": one.last_index,
-            "last_command_unix_ns": one.last_command_unix_ns,
-        })
+fn shard_report(shard: &v1::RecoveredShard) -> ShardReport<'_> {
+    let survivors = shard.survivors.iter().map(|one| Survivor {
+        node: &one.node,
+        last_term: one.last_term,
+        last_index: one.last_index,
+        last_write: last_write(one),
     });
-    json!({
-        "shard": shard.shard,
-        "vaults": shard.vaults,
-        "survivors": survivors.collect::<Vec<Value>>(),
-    })
+    ShardReport { shard: shard.shard, vaults: shard.vaults, survivors: survivors.collect() }
 }
 
 #[cfg(test)]
@@ -234,12 +246,10 @@ mod tests {
         for (last_index, answer) in [7, 9].into_iter().zip(&mut answers) {
             answer.status.as_mut().unwrap().groups[0].last_index = last_index;
         }
-        let health = ClusterHealth::of(&answers);
-        let shards = left(&answers, &health);
+        let shards = left(&ClusterStatus::of(&answers));
         assert_eq!(shards.len(), 1, "shard 1 has a majority");
         let cells = row(&shards[0]);
         assert_eq!(cells, ["0", "3", "node 1", "9", "?", "node 0 (7)"]);
         assert_eq!(cells.len(), COLUMNS.len());
-        assert_eq!(age(u64::MAX), "0 s ago");
     }
 }

@@ -7,16 +7,14 @@ use indicatif::ProgressBar;
 use ledger_client::Client;
 use ledger_proto::v1;
 use ledger_types::VaultRef;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::cluster_status::exit_with;
-use super::stepdown::named;
-use super::vault_status::resolve;
 use crate::args::{GlobalOptions, VaultChoice};
 use crate::failure::Failure;
-use crate::health::{ClusterHealth, NodeHealth, Severity};
-use crate::output::Format;
-use crate::{names, output, stdio, survey};
+use crate::health::Severity;
+use crate::output::{self, Format};
+use crate::status::{ClusterStatus, Node, exit_with};
+use crate::{names, stdio, vault_lookup};
 
 /// Poll interval for the progress of a repair.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,20 +41,37 @@ struct Outcome {
     had_diverged: bool,
 }
 
+#[derive(Serialize)]
+struct Report<'a> {
+    vault: String,
+    nodes: Vec<NodeReport<'a>>,
+    failed: Vec<NodeFailure<'a>>,
+    unreachable: Vec<&'a str>,
+}
+
+#[derive(Serialize)]
+struct NodeReport<'a> {
+    node: &'a str,
+    state: String,
+    had_diverged: bool,
+    message: String,
+}
+
+#[derive(Serialize)]
+struct NodeFailure<'a> {
+    node: &'a str,
+    error: &'a str,
+}
+
 /// Repairs the nodes one at a time, and prints each outcome.
 pub(crate) async fn run(
     options: &RecoverVaultOptions,
     global: &GlobalOptions,
 ) -> Result<(), Failure> {
-    let (client, answers) = survey::query_all_nodes(global).await?;
-    let health = ClusterHealth::of(&answers);
-    let (vault, _) = resolve(&options.vault, &client, &health).await?;
-    let chosen: Vec<&NodeHealth> = match &options.node {
-        Some(name) => vec![named(&health, name)?],
-        None => health.nodes.iter().collect(),
-    };
-    let (asked, silent): (Vec<&NodeHealth>, Vec<&NodeHealth>) =
-        chosen.into_iter().partition(|node| node.summary.is_some());
+    let (client, status) = ClusterStatus::query(global).await?;
+    let vault = vault_lookup::resolve(&options.vault, &client, &status).await?;
+    let (asked, silent): (Vec<&Node>, Vec<&Node>) =
+        status.select(options.node.as_deref())?.into_iter().partition(|node| node.is_reachable());
     let (mut outcomes, mut failures) = (Vec::new(), Vec::new());
     for node in asked {
         match recover(&client, &node.address, vault, options).await {
@@ -71,14 +86,15 @@ pub(crate) async fn run(
         return Err(failure);
     }
     match global.format() {
-        Format::Json => output::document(&json!({
-            "vault": vault.to_string(),
-            "nodes": outcomes.iter().map(to_json).collect::<Vec<Value>>(),
-            "failed": failures.iter().map(|(node, failure)| {
-                json!({ "node": node, "error": failure.message() })
-            }).collect::<Vec<Value>>(),
-            "not_asked": silent.iter().map(|node| node.name.as_str()).collect::<Vec<&str>>(),
-        })),
+        Format::Json => output::document(&Report {
+            vault: vault.to_string(),
+            nodes: outcomes.iter().map(|(node, outcome)| node_report(node, outcome)).collect(),
+            failed: failures
+                .iter()
+                .map(|(node, failure)| NodeFailure { node, error: failure.message() })
+                .collect(),
+            unreachable: silent.iter().map(|node| node.name.as_str()).collect(),
+        }),
         Format::Table => {
             let lines =
                 outcomes.iter().map(|(node, outcome)| format!("node {node}: {}", say(outcome)));
@@ -133,7 +149,7 @@ fn say(outcome: &Outcome) -> String {
     }
 }
 
-fn to_json((node, outcome): &(&str, Outcome)) -> Value {
+fn node_report<'a>(node: &'a str, outcome: &Outcome) -> NodeReport<'a> {
     let state = names::of_wire(outcome.answer.health_status().as_str_name(), "VAULT_HEALTH_PROTO_");
-    json!({ "node": node, "state": state, "had_diverged": outcome.had_diverged, "message": say(outcome) })
+    NodeReport { node, state, had_diverged: outcome.had_diverged, message: say(outcome) }
 }

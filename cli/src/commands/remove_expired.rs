@@ -3,7 +3,7 @@
 use clap::Args;
 use ledger_client::RemovalScope;
 use ledger_types::{VaultId, VaultRef};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
@@ -21,6 +21,12 @@ pub(crate) struct RemoveExpiredOptions {
     /// Remove from all vaults of all namespaces.
     #[arg(long)]
     all: bool,
+}
+
+#[derive(Serialize)]
+struct RemovalReport {
+    entities: u64,
+    vaults: u64,
 }
 
 /// Removes all expired entities, with as many requests as needed. Fails if a request neither finishes nor makes
@@ -54,7 +60,7 @@ pub(crate) async fn run(
             )));
         }
     };
-    let json = json!({ "entities": entities, "vaults": vaults });
+    let json = RemovalReport { entities, vaults };
     let facts =
         [("expired entities removed", entities.to_string()), ("vaults", vaults.to_string())];
     output::facts(global.format(), &facts, &json);

@@ -3,32 +3,26 @@
 //! This module has the verification and output code that the subcommands share. A restore never modifies a cluster
 //! before the whole file has been verified.
 
-mod beside;
 mod create;
-mod in_place;
 mod inventory;
 mod restore;
-mod selection;
-mod whole;
+mod verify;
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use clap::Args;
 use ledger_client::{Client, ClientConfig, PINNED_BUNDLE_FILE, TrustSource};
-use ledger_proof::display::rfc3339;
 use ledger_types::VaultRef;
-use serde_json::json;
 use tempfile::TempDir;
 
 use crate::archive::{self, Fault, Manifest, Part, Snapshot, VaultSummary};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::files::{Input, Replay};
+use crate::files::Replay;
 use crate::progress_display::ProgressDisplay;
-use crate::{output, session, verified};
+use crate::session;
 
 /// Minimum request timeout unless `--deadline` is given, because a node may be slow to apply many blocks at once.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(60);
@@ -45,7 +39,7 @@ commands! {
         ///
         /// Exit codes: 0 valid, 1 unreadable, 2 corrupt, forged, or not from the cluster in --trust.
         ["ledger-cli snapshot verify backup.tar.gz --trust cluster.trust"]
-        Verify(VerifyOptions) => verify,
+        Verify(verify::VerifyOptions) => verify::run,
         /// Restore a snapshot into a new cluster, as a new namespace (--as), or by reverting later writes (--in-place).
         [
             "ledger-cli snapshot restore backup.tar.gz",
@@ -54,45 +48,6 @@ commands! {
         ]
         Restore(restore::RestoreOptions) => restore::run,
     }
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct VerifyOptions {
-    /// Snapshot file.
-    file: PathBuf,
-}
-
-async fn verify(options: &VerifyOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let input = Input::open(&options.file).map_err(|error| Failure::file(&options.file, &error))?;
-    let snapshot = checked(&options.file, input, global)?;
-    let Snapshot { manifest, bundle, last_headers, .. } = &snapshot;
-    let blocks: u64 = manifest.vaults.iter().map(|vault| vault.blocks).sum();
-    let is_trusted = global.trust.is_some();
-    let source =
-        if is_trusted { "" } else { ", taken from the snapshot: use --trust to verify its origin" };
-    let (voters, sequence) = (bundle.voters.len(), bundle.sequence);
-    let signed_by = format!("{voters} voters, trust bundle {sequence}{source}");
-    let mut facts = vec![
-        ("cluster", manifest.cluster.clone()),
-        ("domain", manifest.domain.clone()),
-        ("created at", format!("{} (not signed)", rfc3339(manifest.created_at))),
-        ("namespaces", namespaces(manifest).len().to_string()),
-        ("vaults", data_vaults(manifest).count().to_string()),
-        ("blocks", blocks.to_string()),
-        ("signed by", signed_by),
-    ];
-    let mut json = serde_json::to_value(manifest).expect("strings and numbers are JSON");
-    json["verified"] = json!(true);
-    json["trusted"] = json!(is_trusted);
-    for (index, VaultSummary { place, .. }) in manifest.vaults.iter().enumerate() {
-        let Some(header) = last_headers.get(&place.vault_ref()) else { continue };
-        let name = Some(place.name.as_str()).filter(|name| !name.is_empty());
-        let vault = verified::vault_text(header.vault, name);
-        facts.push(("vault", format!("{vault} up to block {} ({})", header.height, header.time())));
-        json["vaults"][index]["block_time"] = json!(header.time());
-    }
-    output::facts(global.format(), &facts, &json);
-    Ok(())
 }
 
 /// Reads and verifies the whole file. Fails if it is invalid, or not from the cluster in `--trust`.

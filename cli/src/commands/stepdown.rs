@@ -3,13 +3,14 @@
 use std::time::Instant;
 
 use clap::Args;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::health::{ClusterHealth, NodeHealth, Severity, counted};
-use crate::output::Format;
-use crate::{output, program_name, stdio, survey};
+use crate::health::{Severity, counted};
+use crate::output::{self, Format};
+use crate::status::ClusterStatus;
+use crate::{program_name, stdio};
 
 #[derive(Args, Debug)]
 pub(crate) struct StepDownOptions {
@@ -21,16 +22,31 @@ pub(crate) struct StepDownOptions {
     shard: Option<u64>,
 }
 
+#[derive(Serialize)]
+struct Report<'a> {
+    node: &'a str,
+    reachable: bool,
+    moved: u64,
+    /// Shards that the node still leads, if it responded.
+    left: Option<u64>,
+    seconds: f64,
+}
+
 /// Transfers leadership and prints how many shards moved. Fails if any transfer failed.
 pub(crate) async fn run(options: &StepDownOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let (client, answers) = survey::query_all_nodes(global).await?;
-    let health = ClusterHealth::of(&answers);
-    let node = named(&health, &options.node)?;
-    if node.summary.is_none() {
+    let (client, status) = ClusterStatus::query(global).await?;
+    let node = status.node(&options.node)?;
+    if !node.is_reachable() {
         let advice = "did not respond; any shards that it led elect new leaders automatically";
         stdio::complain(format_args!("{}: node {} {advice}", program_name(), node.name));
         if global.format() == Format::Json {
-            output::document(&json!({ "node": node.name, "is_answering": false, "moved": 0 }));
+            output::document(&Report {
+                node: &node.name,
+                reachable: false,
+                moved: 0,
+                left: None,
+                seconds: 0.0,
+            });
         }
         return Err(Failure::reported(Severity::Degraded as u8));
     }
@@ -38,9 +54,13 @@ pub(crate) async fn run(options: &StepDownOptions, global: &GlobalOptions) -> Re
     let done = client.step_down(&node.address, &node.name, options.shard).await?;
     let seconds = begun.elapsed().as_secs_f64();
     let all = done.moved + done.left;
-    let json = json!({
-        "node": node.name, "moved": done.moved, "left": done.left, "seconds": seconds,
-    });
+    let json = Report {
+        node: &node.name,
+        reachable: true,
+        moved: done.moved,
+        left: Some(done.left),
+        seconds,
+    };
     let said = match all {
         0 => format!("node {} leads none of the selected shards, nothing to move", node.name),
         _ => format!("moved {} of {} in {seconds:.1} s", done.moved, counted(all, "leader")),
@@ -53,12 +73,4 @@ pub(crate) async fn run(options: &StepDownOptions, global: &GlobalOptions) -> Re
         "no other voter could take over the remaining shards; see cluster-status for details";
     stdio::complain(format_args!("{}: {advice}", program_name()));
     Err(Failure::reported(Severity::Degraded as u8))
-}
-
-/// Returns the node with this name, or an error that lists the known nodes.
-pub(super) fn named<'a>(health: &'a ClusterHealth, name: &str) -> Result<&'a NodeHealth, Failure> {
-    health.node(name).ok_or_else(|| {
-        let known: Vec<&str> = health.nodes.iter().map(|node| node.name.as_str()).collect();
-        Failure::usage(format!("there is no node {name}; known nodes: {}", known.join(", ")))
-    })
 }

@@ -4,12 +4,12 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use clap::Args;
-use ledger_client::{TrustSource, read_bundle};
 use ledger_proof::{Threshold, TrustBundle};
-use serde_json::json;
+use serde::Serialize;
 
 use crate::args::{GlobalOptions, OverwriteOption};
 use crate::failure::Failure;
+use crate::time::Timestamp;
 use crate::{files, output, session, stdio};
 
 commands! {
@@ -63,17 +63,17 @@ async fn show_file(options: &TrustShowOptions, global: &GlobalOptions) -> Result
     Ok(())
 }
 
-/// Returns the bundle from `--trust`, or the pinned bundle. Works offline.
-pub(crate) fn bundle_from_files(global: &GlobalOptions) -> Result<TrustBundle, Failure> {
-    let config = session::config(global);
-    let path = match (config.trust, config.state_dir) {
-        (TrustSource::Bundle(bundle), _) => return Ok(bundle),
-        (_, Some(directory)) => directory.join(ledger_client::PINNED_BUNDLE_FILE),
-        (_, None) => return Err(Failure::failed("specify a trust file with --trust")),
-    };
-    let bundle = read_bundle(&path)?;
-    let missing = format!("{}: no such file; specify a trust file with --trust", path.display());
-    bundle.ok_or_else(|| Failure::failed(missing))
+#[derive(Serialize)]
+struct BundleReport<'a> {
+    domain: &'a str,
+    sequence: u64,
+    issued_at: Timestamp,
+    expires_at: Timestamp,
+    threshold: String,
+    floor: u16,
+    max_age_seconds: u64,
+    skew_seconds: u64,
+    voters: &'a [String],
 }
 
 fn show(global: &GlobalOptions, bundle: &TrustBundle) {
@@ -86,21 +86,21 @@ fn show(global: &GlobalOptions, bundle: &TrustBundle) {
         .iter()
         .map(|voter| format!("{} {}", voter.name, hex::encode(voter.public_key)))
         .collect();
-    let json = json!({
-        "domain": bundle.domain,
-        "sequence": bundle.sequence,
-        "issued_at": bundle.issued_at,
-        "expires_at": bundle.expires_at,
-        "threshold": threshold,
-        "floor": bundle.floor,
-        "max_age_seconds": bundle.max_age_seconds,
-        "skew_seconds": bundle.skew_seconds,
-        "voters": voters,
-    });
+    let json = BundleReport {
+        domain: &bundle.domain,
+        sequence: bundle.sequence,
+        issued_at: Timestamp::from_seconds(bundle.issued_at),
+        expires_at: Timestamp::from_seconds(bundle.expires_at),
+        threshold: threshold.clone(),
+        floor: bundle.floor,
+        max_age_seconds: bundle.max_age_seconds,
+        skew_seconds: bundle.skew_seconds,
+        voters: &voters,
+    };
     let facts = [
         ("domain", bundle.domain.clone()),
         ("sequence", bundle.sequence.to_string()),
-        ("expires at", bundle.expires_at.to_string()),
+        ("expires at", json.expires_at.to_string()),
         ("threshold", threshold),
         ("floor", bundle.floor.to_string()),
         ("max age", format!("{} s", bundle.max_age_seconds)),

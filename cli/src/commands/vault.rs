@@ -1,19 +1,23 @@
 //! `vault`: manages vaults in the cluster metadata, and writes vault snapshots to a node's disk.
 
+mod check_integrity;
+mod move_vaults;
+
 use std::num::NonZeroU64;
 
 use clap::Args;
 use ledger_client::Vault;
 use ledger_types::{VaultId, VaultRef};
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::check_integrity::{self, CheckIntegrityOptions};
-use super::shard_moves::{MoveOptions, move_vaults};
-use super::stepdown::named;
+use self::check_integrity::CheckIntegrityOptions;
+use self::move_vaults::MoveOptions;
 use crate::args::{GlobalOptions, VaultChoice, YesOption};
 use crate::failure::Failure;
-use crate::health::ClusterHealth;
-use crate::{names, output, session, survey};
+use crate::json::Id;
+use crate::status::ClusterStatus;
+use crate::time::Timestamp;
+use crate::{confirm, names, output, session};
 
 const COLUMNS: &[&str] = &["vault", "height", "status", "leader", "nodes", "state root"];
 
@@ -33,7 +37,7 @@ commands! {
         Snapshot(SnapshotOptions) => snapshot,
         /// Move vaults to another shard while they stay online.
         ["ledger-cli vault move 1/4 --shard 3 --dry-run"]
-        Move(MoveOptions) => move_vaults,
+        Move(MoveOptions) => move_vaults::run,
         /// Delete a vault. Its ID is never reused.
         ["ledger-cli vault delete -n acme -v 1"]
         Delete(DeleteOptions) => delete,
@@ -51,9 +55,16 @@ pub(crate) struct CreateOptions {
     /// Number of vaults to create.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     count: u32,
-    /// Number of most recent blocks to keep readable [default: all]. It cannot be changed later.
+    /// Number of most recent blocks to keep readable [default: all]. The UpdateVault API can change it later.
     #[arg(long, value_name = "BLOCKS")]
     retain: Option<NonZeroU64>,
+}
+
+#[derive(Serialize)]
+struct Created {
+    vault: String,
+    genesis: String,
+    shard: u64,
 }
 
 async fn create(options: &CreateOptions, global: &GlobalOptions) -> Result<(), Failure> {
@@ -65,7 +76,7 @@ async fn create(options: &CreateOptions, global: &GlobalOptions) -> Result<(), F
             None => client.create_vault(namespace).await?,
         };
         let (vault, hash) = (vault.to_string(), genesis.block_hash().to_string());
-        let json = json!({ "vault": vault, "genesis": hash, "shard": genesis.shard });
+        let json = Created { vault: vault.clone(), genesis: hash.clone(), shard: genesis.shard };
         output::line(global.format(), &[vault, hash], &json);
     }
     Ok(())
@@ -91,7 +102,8 @@ async fn list(options: &ListOptions, global: &GlobalOptions) -> Result<(), Failu
         true => client.vaults_with_deleted(namespace).await?,
         false => client.vaults(namespace).await?,
     };
-    output::records(global.format(), COLUMNS, &all.iter().map(to_json).collect());
+    let all: Vec<VaultInfo> = all.into_iter().map(VaultInfo::of).collect();
+    output::rows(global.format(), COLUMNS, all.iter().map(VaultInfo::row).collect(), &all);
     Ok(())
 }
 
@@ -104,24 +116,33 @@ pub(crate) struct SnapshotOptions {
     node: Option<String>,
 }
 
+#[derive(Serialize)]
+struct SnapshotReport {
+    vault: String,
+    height: u64,
+    state_root: String,
+    node: String,
+    path: String,
+}
+
 /// Requests a vault snapshot from a node, and prints its path.
 async fn snapshot(options: &SnapshotOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let (client, vault) = session::open(global, &options.vault).await?;
     let made = match &options.node {
         Some(name) => {
-            let health = ClusterHealth::of(&survey::query_all_nodes(global).await?.1);
-            client.create_snapshot_at(&named(&health, name)?.address, vault).await?
+            let (_, status) = ClusterStatus::query(global).await?;
+            client.create_snapshot_at(&status.node(name)?.address, vault).await?
         }
         None => client.create_snapshot(vault).await?,
     };
     let (height, root) = (made.height.to_string(), made.state_root.to_string());
-    let json = json!({
-        "vault": vault.to_string(),
-        "height": made.height,
-        "state_root": root,
-        "node": made.node,
-        "path": made.path,
-    });
+    let json = SnapshotReport {
+        vault: vault.to_string(),
+        height: made.height,
+        state_root: root.clone(),
+        node: made.node.clone(),
+        path: made.path.clone(),
+    };
     let facts = [
         ("vault", vault.to_string()),
         ("height", height),
@@ -145,34 +166,67 @@ pub(crate) struct DeleteOptions {
     confirmation: YesOption,
 }
 
+#[derive(Serialize)]
+struct Deleted {
+    vault: String,
+    deleted_at: Timestamp,
+}
+
 async fn delete(options: &DeleteOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let client = session::connect(global).await?;
     let namespace = session::namespace_to_change(&client, &options.namespace).await?;
     let vault = VaultRef { namespace, vault: VaultId(options.vault) };
     if !options.confirmation.yes {
         let name = client.namespace(namespace).await?.name;
-        output::confirm(&format!("vault {vault} of the namespace named {name}"))?;
+        confirm::deletion(&format!("vault {vault} of the namespace named {name}"))?;
     }
-    let deleted_at_ns = client.delete_vault(vault).await?;
-    output::deletion(global.format(), "vault", &vault.to_string(), deleted_at_ns);
+    let deleted_at = Timestamp::from_nanos(client.delete_vault(vault).await?);
+    let facts = [("vault", vault.to_string()), ("deleted at", deleted_at.to_string())];
+    output::facts(global.format(), &facts, &Deleted { vault: vault.to_string(), deleted_at });
     Ok(())
 }
 
 async fn get(choice: &VaultChoice, global: &GlobalOptions) -> Result<(), Failure> {
     let (client, vault) = session::open(global, choice).await?;
-    output::records(global.format(), COLUMNS, &to_json(&client.vault(vault).await?));
+    let found = VaultInfo::of(client.vault(vault).await?);
+    output::rows(global.format(), COLUMNS, vec![found.row()], &found);
     Ok(())
 }
 
-fn to_json(vault: &Vault) -> Value {
-    json!({
-        "vault": vault.vault.to_string(),
-        "namespace_id": vault.vault.namespace.0,
-        "vault_id": vault.vault.vault.0,
-        "height": vault.height,
-        "status": names::of_wire(vault.status.as_str_name(), "VAULT_STATUS_"),
-        "leader": vault.leader,
-        "nodes": vault.nodes,
-        "state_root": vault.state_root.to_string(),
-    })
+#[derive(Serialize)]
+struct VaultInfo {
+    vault: String,
+    namespace_id: Id,
+    vault_id: Id,
+    height: u64,
+    status: String,
+    leader: String,
+    nodes: Vec<String>,
+    state_root: String,
+}
+
+impl VaultInfo {
+    fn of(vault: Vault) -> VaultInfo {
+        VaultInfo {
+            vault: vault.vault.to_string(),
+            namespace_id: Id(vault.vault.namespace.0),
+            vault_id: Id(vault.vault.vault.0),
+            height: vault.height,
+            status: names::of_wire(vault.status.as_str_name(), "VAULT_STATUS_"),
+            leader: vault.leader,
+            nodes: vault.nodes,
+            state_root: vault.state_root.to_string(),
+        }
+    }
+
+    fn row(&self) -> Vec<String> {
+        vec![
+            self.vault.clone(),
+            self.height.to_string(),
+            self.status.clone(),
+            self.leader.clone(),
+            self.nodes.join(","),
+            self.state_root.clone(),
+        ]
+    }
 }

@@ -7,11 +7,9 @@ use ledger_client::{ClientError, SavedProof, VerifiedProof};
 use ledger_proof::{TimeRule, TrustBundle};
 
 use crate::args::GlobalOptions;
-use crate::commands::trust::bundle_from_files;
-use crate::commands::{get, list, receipt};
 use crate::failure::Failure;
-use crate::verified::Context;
-use crate::{files, names};
+use crate::verified::{self, Context};
+use crate::{files, session, time};
 
 /// Maximum size of a proof file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -26,21 +24,21 @@ pub(crate) struct VerifyOptions {
 }
 
 pub(crate) async fn run(options: &VerifyOptions, global: &GlobalOptions) -> Result<(), Failure> {
-    let bundle = bundle_from_files(global)?;
+    let bundle = session::bundle_from_files(global)?;
     let path = &options.file;
     let bytes = files::read(path, FILE_BYTES_MAX).map_err(|error| Failure::file(path, &error))?;
-    let now = names::unix_time()?.as_secs();
+    let now = time::unix_time()?.as_secs();
     let times = if options.fresh { TimeRule::Now(now) } else { TimeRule::Any };
     let checked = SavedProof::decode(&bytes)
         .and_then(|proof| proof.verify(&bundle, times))
         .map_err(|error| Failure::from(ClientError::from(error)))?;
     let context = Context { namespace_name: None, rule: rule(&bundle, now) };
     match &checked {
-        VerifiedProof::Values(values) => get::show(global.format(), values, &context),
+        VerifiedProof::Values(values) => verified::values::show(global.format(), values, &context),
         VerifiedProof::Transaction(transaction) => {
-            receipt::show(global.format(), transaction, &context);
+            verified::transaction::show(global.format(), transaction, &context);
         }
-        VerifiedProof::List(items) => list::show_saved(global.format(), items, &context),
+        VerifiedProof::List(items) => verified::items::show_saved(global.format(), items, &context),
     }
     Ok(())
 }

@@ -6,10 +6,11 @@ use ledger_proto::v1;
 use ledger_proto::v1::change::Key;
 use ledger_proto::v1::change_filter::Of;
 use ledger_types::VaultRef;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::args::{GlobalOptions, VaultChoice};
 use crate::failure::Failure;
+use crate::time::Timestamp;
 use crate::{names, output, session};
 
 #[derive(Args, Debug)]
@@ -36,6 +37,24 @@ pub(crate) struct WatchOptions {
     subject: Option<String>,
 }
 
+#[derive(Serialize)]
+struct BlockLine {
+    vault: String,
+    height: u64,
+    block_hash: String,
+    state_root: String,
+    block_time: Timestamp,
+}
+
+#[derive(Serialize)]
+struct ChangeLine {
+    vault: String,
+    height: u64,
+    kind: String,
+    key: String,
+    expires_at: Option<Timestamp>,
+}
+
 /// Watches until the count is reached or the user stops it.
 pub(crate) async fn run(options: &WatchOptions, global: &GlobalOptions) -> Result<(), Failure> {
     let (client, vault) = session::open(global, &options.vault).await?;
@@ -60,13 +79,13 @@ async fn blocks(
     while left > 0 {
         let block = watch.next().await?;
         let (hash, root) = (block.block_hash.to_string(), block.state_root.to_string());
-        let json = json!({
-            "vault": vault.to_string(),
-            "height": block.height,
-            "block_hash": hash,
-            "state_root": root,
-            "timestamp_ns": block.timestamp_ns,
-        });
+        let json = BlockLine {
+            vault: vault.to_string(),
+            height: block.height,
+            block_hash: hash.clone(),
+            state_root: root.clone(),
+            block_time: Timestamp::from_nanos(block.timestamp_ns),
+        };
         output::line(global.format(), &[block.height.to_string(), hash, root], &json);
         left -= 1;
     }
@@ -101,13 +120,13 @@ async fn changes(
                 }
                 None => continue,
             };
-            let json = json!({
-                "vault": vault.to_string(),
-                "height": height,
-                "kind": kind,
-                "key": key,
-                "expires_at": change.expires_at,
-            });
+            let json = ChangeLine {
+                vault: vault.to_string(),
+                height,
+                kind: kind.clone(),
+                key: key.clone(),
+                expires_at: change.expires_at.and_then(Timestamp::of_expiry),
+            };
             output::line(global.format(), &[height.to_string(), kind, key], &json);
             left = left.saturating_sub(1);
             if left == 0 {

@@ -27,7 +27,7 @@ use crate::commands::workload::request::{Numbers, Template};
 use crate::failure::Failure;
 use crate::names::{self, VaultName};
 use crate::output::Format;
-use crate::session;
+use crate::{help, session, time};
 
 commands! {
     WorkloadCommand {
@@ -55,6 +55,11 @@ pub(crate) enum Work {
 }
 
 #[derive(Args, Debug, Clone)]
+#[command(mut_args(|option| match option.get_id().as_str() {
+    "vaults" | "namespace" | "vault_count" => option.help_heading(help::VAULT),
+    "op" | "value_bytes" | "batch" | "keys" => option.help_heading("Request options"),
+    _ => option.help_heading("Load options"),
+}))]
 pub(crate) struct WorkloadOptions {
     /// Operation to benchmark.
     #[arg(long, value_enum, default_value = "write")]
@@ -66,10 +71,10 @@ pub(crate) struct WorkloadOptions {
     #[arg(long, default_value_t = 2)]
     connections: usize,
     /// Duration of the measurement.
-    #[arg(long, default_value = "10s", value_parser = names::duration)]
+    #[arg(long, default_value = "10s", value_parser = time::duration)]
     duration: Duration,
     /// Warm-up time before the measurement.
-    #[arg(long, default_value = "1s", value_parser = names::duration)]
+    #[arg(long, default_value = "1s", value_parser = time::duration)]
     warmup: Duration,
     /// Comma-separated vaults to use instead of --namespace, as namespace/vault.
     #[arg(long, value_delimiter = ',', value_parser = names::vault)]

@@ -11,7 +11,7 @@ use ledger_types::{StateKey, VaultRef};
 use super::harvest::FileGrants;
 use super::report::{Narrator, milliseconds};
 use crate::failure::Failure;
-use crate::names;
+use crate::{names, time};
 
 /// Number of verifications to take the median time of.
 const CHECKS: usize = 21;
@@ -131,7 +131,7 @@ fn reject_corrupt_proof(
     narrator: &mut Narrator,
 ) -> Result<(), Failure> {
     narrator.step("Change one byte of that proof");
-    let now = names::unix_time()?.as_secs();
+    let now = time::unix_time()?.as_secs();
     let check = |bytes: &[u8]| {
         SavedProof::decode(bytes).and_then(|proof| proof.verify(bundle, TimeRule::Now(now)))
     };

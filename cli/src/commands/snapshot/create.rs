@@ -13,7 +13,7 @@ use ledger_client::{Client, Measure, SavedProof, VerifiedGet, VerifiedOptions};
 use ledger_proof::VerifiedValue;
 use ledger_proof::system_entity::{ClusterEntity, SequenceEntity, SystemEntity};
 use ledger_types::{StateKey, VaultRef};
-use serde_json::json;
+use serde::Serialize;
 
 use super::inventory::{self, Listed};
 use super::{connect, data_vaults, namespaces};
@@ -26,7 +26,7 @@ use crate::failure::Failure;
 use crate::files::Output;
 use crate::progress_display::ProgressDisplay;
 use crate::signals::Termination;
-use crate::{names, output, stdio};
+use crate::{output, stdio, time};
 
 /// Progress bar steps per vault.
 const STEPS_PER_VAULT: u64 = 1_000;
@@ -63,7 +63,7 @@ pub(crate) async fn run(options: &CreateOptions, global: &GlobalOptions) -> Resu
             }
         }
     };
-    show(global, file, &manifest, (measure, began.elapsed()));
+    show(global, file, &manifest, measure, began.elapsed());
     warn_if_on_data_volume(file);
     Ok(())
 }
@@ -90,7 +90,7 @@ async fn write<W: Write>(
 ) -> Result<(W, Measure, Manifest), Failure> {
     let failed = |error: io::Error| Failure::file(&options.file, &error);
     let wanted = inventory::list(client, options.namespace.as_deref(), options.vault).await?;
-    let created_at = names::unix_time()?.as_secs();
+    let created_at = time::unix_time()?.as_secs();
     let keys = cluster_keys().map(|key| StateKey::entity(&key));
     let proof =
         client.verified_get(VaultRef::SYSTEM, &keys, VerifiedOptions::linearizable()).await?;
@@ -109,7 +109,7 @@ async fn write<W: Write>(
                 format!("vault {} of {count}, {blocks} of {all} blocks", number + 1)
             });
         };
-        match add_vault(client, &mut writer, (listed, &options.file), reached).await? {
+        match add_vault(client, &mut writer, listed, &options.file, reached).await? {
             Some(summary) => vaults.push(summary),
             None => {
                 display.complain(&format!("vault {} was deleted during the backup", listed.vault))
@@ -128,7 +128,8 @@ async fn write<W: Write>(
 async fn add_vault<W: Write>(
     client: &Client,
     writer: &mut SnapshotWriter<W>,
-    (listed, file): (Listed, &Path),
+    listed: Listed,
+    file: &Path,
     reached: impl Fn(u64, u64),
 ) -> Result<Option<VaultSummary>, Failure> {
     let failed = |error: io::Error| Failure::file(file, &error);
@@ -136,8 +137,8 @@ async fn add_vault<W: Write>(
     let Some((place, place_proof, tip)) = proofs(client, listed).await? else { return Ok(None) };
     let chain = Chain::new(vault, tip.proved.block.checkpoint.clone());
     let (mut next, end) = (0, chain.signed_size());
-    let proofs = (place_proof.as_ref(), &tip.saved_proof());
-    let mut out = writer.begin(place, chain, proofs).map_err(failed)?;
+    let mut out =
+        writer.begin(place, chain, place_proof.as_ref(), &tip.saved_proof()).map_err(failed)?;
     while next < end {
         let blocks = match client.block_bytes(vault, (next, end)).await {
             Err(error) => {
@@ -187,23 +188,35 @@ fn entity<E: SystemEntity>(proof: &VerifiedGet, place: usize) -> Result<E, Failu
     }
 }
 
+#[derive(Serialize)]
+struct CreateReport<'a> {
+    file: String,
+    cluster: &'a str,
+    namespaces: usize,
+    vaults: usize,
+    bytes: u64,
+    seconds: f64,
+    sha256: String,
+}
+
 fn show(
     global: &GlobalOptions,
     file: &Path,
     manifest: &Manifest,
-    (measure, time): (Measure, Duration),
+    measure: Measure,
+    time: Duration,
 ) {
     let (bytes, sha256) = (measure.bytes(), measure.sha256());
     let (namespaces, vaults) = (namespaces(manifest).len(), data_vaults(manifest).count());
-    let json = json!({
-        "file": file.display().to_string(),
-        "cluster": manifest.cluster,
-        "namespaces": namespaces,
-        "vaults": vaults,
-        "bytes": bytes,
-        "seconds": time.as_secs_f64(),
-        "sha256": sha256,
-    });
+    let json = CreateReport {
+        file: file.display().to_string(),
+        cluster: &manifest.cluster,
+        namespaces,
+        vaults,
+        bytes,
+        seconds: time.as_secs_f64(),
+        sha256: sha256.clone(),
+    };
     let facts = [
         ("cluster", manifest.cluster.clone()),
         ("namespaces", namespaces.to_string()),

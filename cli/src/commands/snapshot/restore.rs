@@ -1,39 +1,46 @@
 //! `snapshot restore`: verifies the snapshot and dispatches to one of the three restore modes.
 
+mod beside;
+mod in_place;
+mod selection;
+mod whole;
+
 use std::path::PathBuf;
 
 use clap::Args;
-use ledger_client::ClientConfig;
+use ledger_client::{Client, ClientConfig};
 
-use super::selection::selected;
-use super::{beside, call_deadline, checked, in_place, reach, whole};
+use self::selection::selected;
+use super::{call_deadline, checked, reach};
+use crate::archive::{Snapshot, VaultSummary};
 use crate::args::GlobalOptions;
 use crate::failure::Failure;
-use crate::files::Input;
+use crate::files::{Input, Replay};
 use crate::names::{self, NamespaceChoice};
+use crate::output::Format;
 
 #[derive(Args, Debug)]
 pub(crate) struct RestoreOptions {
     /// Snapshot file. A pipe is first copied to a temporary file.
-    pub(super) file: PathBuf,
+    file: PathBuf,
     /// Run all checks and show the plan without changing anything.
     #[arg(long)]
-    pub(super) dry_run: bool,
+    dry_run: bool,
     /// Restore only this namespace of the snapshot (ID or name).
     #[arg(long, short = 'n')]
-    pub(super) namespace: Option<String>,
+    namespace: Option<String>,
     /// Restore only this vault of the namespace, plus the namespace-level entities unless --in-place is given.
     #[arg(long, short = 'v', requires = "namespace")]
-    pub(super) vault: Option<u64>,
+    vault: Option<u64>,
     /// Restore into a new namespace with this name, alongside existing data.
     #[arg(long = "as", value_name = "NAME", requires = "namespace", conflicts_with = "in_place")]
-    pub(super) new_name: Option<String>,
+    new_name: Option<String>,
     /// Revert the writes made since the snapshot, in the source cluster or in a cluster restored from the snapshot.
     #[arg(long, requires = "confirm")]
-    pub(super) in_place: bool,
+    in_place: bool,
     /// ID of the cluster to modify with --in-place.
     #[arg(long, value_name = "CLUSTER_ID", requires = "in_place", conflicts_with = "new_name")]
-    pub(super) confirm: Option<String>,
+    confirm: Option<String>,
 }
 
 pub(crate) async fn run(options: &RestoreOptions, global: &GlobalOptions) -> Result<(), Failure> {
@@ -48,16 +55,32 @@ pub(crate) async fn run(options: &RestoreOptions, global: &GlobalOptions) -> Res
     let snapshot = checked(&options.file, input.pass(), global)?;
     let vaults = selected(&snapshot.manifest, options.namespace.as_deref(), options.vault)?;
     let client = reach(config(global), global).await?;
+    let job = Job {
+        client: &client,
+        options,
+        input: &input,
+        snapshot: &snapshot,
+        vaults: &vaults,
+        format: global.format(),
+    };
     match (&options.new_name, options.in_place) {
-        (Some(name), _) => {
-            let source = (&snapshot.manifest, &vaults[..]);
-            beside::run(&client, options, &input, (source, name), global).await
-        }
-        (None, true) => {
-            in_place::run(&client, options, &input, (&snapshot.manifest, &vaults), global).await
-        }
-        (None, false) => whole::run(&client, options, &input, (&snapshot, &vaults), global).await,
+        (Some(name), _) => beside::run(job, name).await,
+        (None, true) => in_place::run(job).await,
+        (None, false) => whole::run(job).await,
     }
+}
+
+/// The input of a restore in any mode.
+#[derive(Clone, Copy)]
+struct Job<'a> {
+    client: &'a Client,
+    options: &'a RestoreOptions,
+    input: &'a Replay,
+    /// The verified content of `input`.
+    snapshot: &'a Snapshot,
+    /// The selected vaults, in snapshot order.
+    vaults: &'a [&'a VaultSummary],
+    format: Format,
 }
 
 /// Returns the client configuration. This client verifies nothing and needs no state directory: the nodes validate what

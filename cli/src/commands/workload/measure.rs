@@ -9,7 +9,7 @@ use hdrhistogram::Histogram;
 use ledger_client::ClientError;
 use ledger_types::VaultRef;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{WorkloadOptions, micros};
 use crate::failure::Failure;
@@ -110,60 +110,86 @@ impl Measurement {
         let latency = &counts.latencies_us;
         let quantile = |q: f64| latency.value_at_quantile(q);
         let op = options.op.to_possible_value().expect("no operation is hidden");
-        let json = json!({
-            "op": op.get_name(),
-            "clients": options.clients,
-            "connections": options.connections,
-            "stream": options.stream,
-            "in_flight": options.in_flight,
-            "vaults": vaults.iter().map(VaultRef::to_string).collect::<Vec<_>>(),
-            "addresses": addresses,
-            "value_bytes": options.value_bytes,
-            "batch": options.operations(),
-            "keys": options.keys,
-            "seconds": seconds,
-            "requests": counts.requests,
-            "operations": counts.operations,
-            "requests_per_second": rate(counts.requests),
-            "operations_per_second": rate(counts.operations),
-            "latency_us": {
-                "mean": latency.mean(),
-                "p50": quantile(0.5),
-                "p90": quantile(0.9),
-                "p99": quantile(0.99),
-                "p999": quantile(0.999),
-                "max": latency.max(),
+        Report {
+            op: op.get_name().to_owned(),
+            clients: options.clients,
+            connections: options.connections,
+            stream: options.stream,
+            in_flight: options.in_flight,
+            vaults: vaults.iter().map(VaultRef::to_string).collect(),
+            addresses: addresses.to_vec(),
+            value_bytes: options.value_bytes,
+            batch: options.operations(),
+            keys: options.keys,
+            seconds,
+            requests: counts.requests,
+            operations: counts.operations,
+            requests_per_second: rate(counts.requests),
+            operations_per_second: rate(counts.operations),
+            latency_us: Latency {
+                mean: latency.mean(),
+                p50: quantile(0.5),
+                p90: quantile(0.9),
+                p99: quantile(0.99),
+                p999: quantile(0.999),
+                max: latency.max(),
             },
-            "longest_vault_gap_ms": to_float(micros(counts.longest_gap(self.end))) / 1000.0,
-            "errors": counts.errors,
-            "errors_total": counts.errors.values().sum::<u64>(),
-        });
-        Report { json, requests: counts.requests, refused: counts.refused }
+            longest_vault_gap_ms: to_float(micros(counts.longest_gap(self.end))) / 1000.0,
+            errors: counts.errors.clone(),
+            errors_total: counts.errors.values().sum(),
+            refused: counts.refused,
+        }
     }
 }
 
+#[derive(Serialize)]
 pub(crate) struct Report {
-    json: Value,
+    op: String,
+    clients: usize,
+    connections: usize,
+    stream: bool,
+    in_flight: usize,
+    vaults: Vec<String>,
+    addresses: Vec<String>,
+    value_bytes: usize,
+    batch: usize,
+    keys: u64,
+    seconds: f64,
     requests: u64,
+    operations: u64,
+    requests_per_second: f64,
+    operations_per_second: f64,
+    latency_us: Latency,
+    longest_vault_gap_ms: f64,
+    errors: BTreeMap<String, u64>,
+    errors_total: u64,
+    /// Responses that failed verification.
+    #[serde(skip)]
     refused: u64,
+}
+
+#[derive(Serialize)]
+struct Latency {
+    mean: f64,
+    p50: u64,
+    p90: u64,
+    p99: u64,
+    p999: u64,
+    max: u64,
 }
 
 impl Report {
     pub(crate) fn show(&self, format: Format) {
-        let number = |name: &str| format!("{:.0}", self.json[name].as_f64().unwrap_or(0.0));
-        let latency = &self.json["latency_us"];
-        let latencies = ["p50", "p90", "p99", "p999", "max"];
-        let latencies: Vec<String> =
-            latencies.iter().map(|name| format!("{name} {}", latency[*name])).collect();
+        let Latency { p50, p90, p99, p999, max, .. } = self.latency_us;
         let facts = [
-            ("op", self.json["op"].as_str().unwrap_or_default().to_owned()),
-            ("operations/s", number("operations_per_second")),
-            ("requests/s", number("requests_per_second")),
-            ("latency us", latencies.join("  ")),
-            ("longest gap ms", number("longest_vault_gap_ms")),
-            ("errors", self.json["errors_total"].to_string()),
+            ("op", self.op.clone()),
+            ("operations/s", format!("{:.0}", self.operations_per_second)),
+            ("requests/s", format!("{:.0}", self.requests_per_second)),
+            ("latency us", format!("p50 {p50}  p90 {p90}  p99 {p99}  p999 {p999}  max {max}")),
+            ("longest gap ms", format!("{:.0}", self.longest_vault_gap_ms)),
+            ("errors", self.errors_total.to_string()),
         ];
-        output::facts(format, &facts, &self.json);
+        output::facts(format, &facts, self);
     }
 
     /// Fails if no request succeeded, or if a response failed verification.

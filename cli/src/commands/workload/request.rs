@@ -196,9 +196,8 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::args::Arguments;
-    use crate::commands::Command;
     use crate::commands::workload::WorkloadCommand;
+    use crate::commands::{Arguments, Command};
 
     fn options(line: &str) -> WorkloadOptions {
         let arguments = Arguments::try_parse_from(line.split(' ')).unwrap();

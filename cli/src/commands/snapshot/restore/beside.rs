@@ -4,20 +4,17 @@
 //! transaction records the source cluster, vault and block. The namespace gets its final name only when it is complete.
 //! A namespace that holds any other data is never written to.
 
-use std::path::Path;
 use std::time::Instant;
 
 use ledger_client::{Client, ImportChunk, NewEntity, Reason, Relationship};
 use ledger_types::limits::NAME_BYTES_MAX;
 use ledger_types::{NamespaceId, Operation, VaultId, VaultRef};
-use serde_json::json;
+use serde::Serialize;
 
-use super::parts;
-use super::restore::RestoreOptions;
+use super::Job;
 use crate::archive::{Content, Manifest, Part, VaultSummary, operation};
-use crate::args::GlobalOptions;
+use crate::commands::snapshot::parts;
 use crate::failure::Failure;
-use crate::files::Replay;
 use crate::output;
 use crate::progress_display::ProgressDisplay;
 
@@ -28,23 +25,28 @@ const CHUNK_ITEMS: usize = 1_000;
 /// Target transaction size in bytes. A transaction ends with the item that reaches it.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
+#[derive(Serialize)]
+struct RestoreReport<'a> {
+    dry_run: bool,
+    namespace: &'a str,
+    vaults: usize,
+    items: u64,
+    seconds: f64,
+}
+
 /// Restores vaults of one namespace as a new namespace.
-pub(super) async fn run(
-    client: &Client,
-    options: &RestoreOptions,
-    input: &Replay,
-    ((manifest, vaults), new_name): ((&Manifest, &[&VaultSummary]), &str),
-    global: &GlobalOptions,
-) -> Result<(), Failure> {
+pub(super) async fn run(job: Job<'_>, new_name: &str) -> Result<(), Failure> {
+    let Job { client, options, snapshot, vaults, format, .. } = job;
+    let manifest = &snapshot.manifest;
     let began = Instant::now();
     let part_name = part_name(new_name);
-    let complete = existing(client, manifest, (new_name, vaults)).await?;
+    let complete = existing(client, manifest, new_name, vaults).await?;
     if complete.is_some_and(|(_, count)| count < vaults.len()) {
         // The namespace was restored with fewer vaults. Its clients would see the additional ones partially restored.
         return Err(taken(new_name));
     }
     if complete.is_none() {
-        existing(client, manifest, (&part_name, vaults)).await?;
+        existing(client, manifest, &part_name, vaults).await?;
     }
     let mut items = 0;
     if !options.dry_run {
@@ -57,18 +59,18 @@ pub(super) async fn run(
                 namespace
             }
         };
-        items = import_all(client, namespace, (manifest, vaults), &options.file, input).await?;
+        items = import_all(job, namespace).await?;
         if complete.is_none() {
             client.rename_namespace(namespace, new_name).await?;
         }
     }
-    let json = json!({
-        "dry_run": options.dry_run,
-        "namespace": new_name,
-        "vaults": vaults.len(),
-        "items": items,
-        "seconds": began.elapsed().as_secs_f64(),
-    });
+    let json = RestoreReport {
+        dry_run: options.dry_run,
+        namespace: new_name,
+        vaults: vaults.len(),
+        items,
+        seconds: began.elapsed().as_secs_f64(),
+    };
     let result = if options.dry_run { "nothing was changed" } else { "the namespace is restored" };
     let facts = [
         ("result", result.to_owned()),
@@ -77,7 +79,7 @@ pub(super) async fn run(
         ("items", items.to_string()),
         ("time", format!("{:.1} s", began.elapsed().as_secs_f64())),
     ];
-    output::facts(global.format(), &facts, &json);
+    output::facts(format, &facts, &json);
     Ok(())
 }
 
@@ -88,15 +90,10 @@ fn part_name(new_name: &str) -> String {
 }
 
 /// Imports the content of the given vaults, and returns the total number of items.
-async fn import_all(
-    client: &Client,
-    namespace: NamespaceId,
-    (manifest, vaults): (&Manifest, &[&VaultSummary]),
-    file: &Path,
-    input: &Replay,
-) -> Result<u64, Failure> {
+async fn import_all(job: Job<'_>, namespace: NamespaceId) -> Result<u64, Failure> {
+    let Job { client, options, input, snapshot, vaults, .. } = job;
     let display = ProgressDisplay::with_end(vaults.len() as u64, "restoring");
-    let (mut parts, mut restored, mut items) = (parts(file, input), 0, 0);
+    let (mut parts, mut restored, mut items) = (parts(&options.file, input), 0, 0);
     let mut content: Option<Content> = None;
     while let Some(part) = parts.recv().await {
         match part? {
@@ -110,7 +107,7 @@ async fn import_all(
             }
             Part::End(vault, _) => {
                 let Some(content) = content.take() else { continue };
-                let count = import(client, namespace, (manifest, &vault), content).await?;
+                let count = import(client, namespace, &snapshot.manifest, &vault, content).await?;
                 display.complain(&format!("vault {}: {count} items", vault.place.vault));
                 items += count;
                 restored += 1;
@@ -137,7 +134,8 @@ fn taken(name: &str) -> Failure {
 async fn existing(
     client: &Client,
     manifest: &Manifest,
-    (name, vaults): (&str, &[&VaultSummary]),
+    name: &str,
+    vaults: &[&VaultSummary],
 ) -> Result<Option<(NamespaceId, usize)>, Failure> {
     let namespace = match client.namespace_by_name(name).await {
         Err(error) if error.reason() == Some(&Reason::NamespaceNotFound) => return Ok(None),
@@ -161,7 +159,8 @@ async fn existing(
 async fn import(
     client: &Client,
     namespace: NamespaceId,
-    (manifest, source): (&Manifest, &VaultSummary),
+    manifest: &Manifest,
+    source: &VaultSummary,
     content: Content,
 ) -> Result<u64, Failure> {
     let vault = VaultRef { namespace, vault: VaultId(source.place.vault) };

@@ -11,30 +11,36 @@ use ledger_client::{BlockBytes, Client, Consistency, Reason};
 use ledger_proof::system_entity::{CLUSTER_KEY, ClusterEntity, SystemEntity as _};
 use ledger_proof::{BlockHeader, SavedBlock, Transaction, hash};
 use ledger_types::{Operation, StateKey, VaultRef};
-use serde_json::json;
+use serde::Serialize;
 
-use super::restore::RestoreOptions;
-use super::{data_vaults, parts};
+use super::Job;
 use crate::archive::{Content, Item, Manifest, Part, VaultSummary, operation};
-use crate::args::GlobalOptions;
+use crate::commands::snapshot::{data_vaults, parts};
 use crate::failure::Failure;
-use crate::files::Replay;
 use crate::progress_display::ProgressDisplay;
-use crate::{names, output};
+use crate::{output, time};
 
 /// Maximum number of operations per transaction.
 const CHUNK_OPERATIONS: usize = 1_000;
 /// Target size of a transaction's values in bytes. A transaction ends with the operation that reaches it.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
+#[derive(Serialize)]
+struct RestoreReport {
+    dry_run: bool,
+    vaults: Vec<RevertedVault>,
+    seconds: f64,
+}
+
+#[derive(Serialize)]
+struct RevertedVault {
+    vault: String,
+    changes: usize,
+}
+
 /// Reverts the writes made since the snapshot.
-pub(super) async fn run(
-    client: &Client,
-    options: &RestoreOptions,
-    input: &Replay,
-    (manifest, vaults): (&Manifest, &[&VaultSummary]),
-    global: &GlobalOptions,
-) -> Result<(), Failure> {
+pub(super) async fn run(job: Job<'_>) -> Result<(), Failure> {
+    let Job { client, options, input, snapshot, vaults, format } = job;
     let began = Instant::now();
     confirm(client, options.confirm.as_deref()).await?;
     let mut changed = BTreeMap::new();
@@ -46,9 +52,9 @@ pub(super) async fn run(
         }
     }
     if options.namespace.is_none() {
-        report_new_vaults(client, manifest, &display).await?;
+        report_new_vaults(client, &snapshot.manifest, &display).await?;
     }
-    let now_s = names::unix_time()?.as_secs();
+    let now_s = time::unix_time()?.as_secs();
     let (mut rows, mut all) = (Vec::new(), Vec::new());
     let (mut parts, mut earlier) = (parts(&options.file, input), None);
     while let Some(part) = parts.recv().await {
@@ -68,7 +74,7 @@ pub(super) async fn run(
                 let (vault, operations) =
                     (vault.place.vault_ref(), differences(current, earlier, now_s));
                 rows.push(vec![vault.to_string(), operations.len().to_string()]);
-                all.push(json!({ "vault": vault.to_string(), "changes": operations.len() }));
+                all.push(RevertedVault { vault: vault.to_string(), changes: operations.len() });
                 if !options.dry_run {
                     write(client, vault, operations).await?;
                 }
@@ -77,8 +83,8 @@ pub(super) async fn run(
     }
     drop(display);
     let seconds = began.elapsed().as_secs_f64();
-    let json = json!({ "dry_run": options.dry_run, "vaults": all, "seconds": seconds });
-    output::rows(global.format(), &["vault", "changes"], rows, &json);
+    let json = RestoreReport { dry_run: options.dry_run, vaults: all, seconds };
+    output::rows(format, &["vault", "changes"], rows, &json);
     Ok(())
 }
 

@@ -12,17 +12,16 @@ use ledger_proof::SavedBlock;
 use ledger_proto::v1::{NamespaceStatus, RestoreBlocksResponse, RestoreEnd, RestoreVaultRequest};
 use ledger_types::limits::REQUEST_BYTES_MAX;
 use ledger_types::{Digest, VaultRef};
-use serde_json::json;
+use serde::Serialize;
 use tokio::task::JoinHandle;
 
-use super::restore::RestoreOptions;
-use super::{data_vaults, namespaces, parts};
-use crate::archive::{Manifest, Part, Snapshot, VaultMetadata, VaultSummary};
-use crate::args::GlobalOptions;
+use super::{Job, RestoreOptions};
+use crate::archive::{Manifest, Part, VaultMetadata, VaultSummary};
+use crate::commands::snapshot::{data_vaults, namespaces, parts};
 use crate::failure::Failure;
-use crate::files::Replay;
 use crate::output;
 use crate::progress_display::ProgressDisplay;
+use crate::time::Timestamp;
 
 /// Target request size in bytes. Other vaults wait while a request is applied.
 const SEND_BYTES: usize = 32 * 1024;
@@ -31,14 +30,20 @@ const IN_FLIGHT_MAX: usize = 3;
 /// Allowance for request fields other than the blocks, in bytes.
 const REQUEST_OVERHEAD_BYTES: usize = 16 * 1024;
 
+#[derive(Serialize)]
+struct RestoreReport {
+    dry_run: bool,
+    namespaces: usize,
+    vaults: usize,
+    /// Vaults that an earlier restore had completed; `None` in a dry run.
+    already_there: Option<usize>,
+    blocks: u64,
+    seconds: f64,
+}
+
 /// Restores these vaults.
-pub(super) async fn run(
-    client: &Client,
-    options: &RestoreOptions,
-    input: &Replay,
-    (snapshot, vaults): (&Snapshot, &[&VaultSummary]),
-    global: &GlobalOptions,
-) -> Result<(), Failure> {
+pub(super) async fn run(job: Job<'_>) -> Result<(), Failure> {
+    let Job { client, options, input, snapshot, vaults, format } = job;
     let (began, manifest) = (Instant::now(), &snapshot.manifest);
     let largest_block = |one: &&VaultSummary| snapshot.largest_blocks.get(&one.place.vault_ref());
     let largest_block = vaults.iter().filter_map(largest_block).max();
@@ -65,14 +70,14 @@ pub(super) async fn run(
     }
     let namespaces: BTreeSet<u64> = vaults.iter().map(|vault| vault.place.namespace).collect();
     let (namespaces, vaults) = (namespaces.len(), vaults.len());
-    let json = json!({
-        "dry_run": options.dry_run,
-        "namespaces": namespaces,
-        "vaults": vaults,
-        "already_there": already_there,
-        "blocks": blocks,
-        "seconds": began.elapsed().as_secs_f64(),
-    });
+    let json = RestoreReport {
+        dry_run: options.dry_run,
+        namespaces,
+        vaults,
+        already_there,
+        blocks,
+        seconds: began.elapsed().as_secs_f64(),
+    };
     let facts = [
         ("result", result(options, vaults > 0 && already_there == Some(vaults)).to_owned()),
         ("namespaces", namespaces.to_string()),
@@ -80,7 +85,7 @@ pub(super) async fn run(
         ("blocks", blocks.to_string()),
         ("time", format!("{:.1} s", began.elapsed().as_secs_f64())),
     ];
-    output::facts(global.format(), &facts, &json);
+    output::facts(format, &facts, &json);
     Ok(())
 }
 
@@ -151,7 +156,7 @@ fn end(
     vault: &VaultSummary,
     checkpoint_hash: Digest,
 ) -> Result<RestoreEnd, Failure> {
-    let Manifest { cluster, created_at, .. } = manifest;
+    let (cluster, created_at) = (&manifest.cluster, Timestamp::from_seconds(manifest.created_at));
     let block_hash = hex::decode(&vault.block_hash).ok().and_then(|hash| Digest::from_slice(&hash));
     let block_hash = block_hash.ok_or_else(|| Failure::refused("a block hash is malformed"))?;
     Ok(RestoreEnd {
@@ -159,7 +164,7 @@ fn end(
         block_hash: Some(block_hash.into()),
         checkpoint_hash: Some(checkpoint_hash.into()),
         who: "ledger-cli snapshot restore".to_owned(),
-        why: format!("from a snapshot of cluster {cluster}, made at {created_at} s since 1970"),
+        why: format!("from a snapshot of cluster {cluster}, created at {created_at}"),
     })
 }
 

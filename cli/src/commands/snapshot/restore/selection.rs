@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{data_vaults, namespaces};
 use crate::archive::{Manifest, VaultMetadata, VaultSummary};
+use crate::commands::snapshot::{data_vaults, namespaces};
 use crate::failure::Failure;
 use crate::names::{self, NamespaceChoice};
 
