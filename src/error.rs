@@ -31,8 +31,8 @@ pub(crate) const ANSWER_BYTES: &str = "x-ledger-answer-bytes-max";
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum Failure {
-    /// A field is missing or malformed.
-    #[error("{problem}")]
+    /// A field is missing or malformed. The message always starts with the field's path.
+    #[error("{}", field_message(field, problem))]
     Field {
         /// The field's path on the wire, for example `operations[3].key`.
         field: String,
@@ -85,8 +85,9 @@ pub enum Failure {
     NoSuchTransaction { height: u64, count: u64 },
     #[error("unknown health check service {0:?}")]
     UnknownService(String),
-    #[error("namespace name {0:?} is taken")]
-    NameTaken(String),
+    /// The name or the ID belongs to another namespace.
+    #[error("namespace conflict: {0}")]
+    NamespaceExists(String),
     #[error("namespace 0 is the system namespace and is read-only")]
     SystemNamespace,
     #[error("shard {shard} {}", match leader {
@@ -218,6 +219,15 @@ pub enum Failure {
     Forwarded(Status),
 }
 
+/// Prefixes the problem with the field's path, unless the problem already starts with it. Many clients show only the
+/// message, not the `BadRequest` details.
+fn field_message(field: &str, problem: &str) -> String {
+    match problem.strip_prefix(field) {
+        Some(rest) if rest.starts_with([' ', ':']) => problem.to_owned(),
+        _ => format!("{field}: {problem}"),
+    }
+}
+
 /// Describes the roles that have a permission, for error messages.
 fn needed(permission: Permission) -> String {
     if permission == Permission::Member {
@@ -331,7 +341,15 @@ impl From<ConvertError> for Failure {
             ConvertError::OutOfRange { value, max, .. } if *max == PAGE_ITEMS_MAX as u64 => {
                 Failure::Limit { field, limit: "page_items_max", actual: *value, max: *max }
             }
-            _ => Failure::field(field, error.to_string()),
+            _ => {
+                // Replace the bare field name at the start of the message with its full path.
+                let problem = inner.to_string();
+                let problem = match problem.strip_prefix(&format!("{} ", inner.field())) {
+                    Some(rest) => format!("{field} {rest}"),
+                    None => problem,
+                };
+                Failure::field(field, problem)
+            }
         }
     }
 }
@@ -346,5 +364,25 @@ fn length_limit(max: usize) -> &'static str {
         NAME_BYTES_MAX => "name_bytes_max",
         PAGE_TOKEN_BYTES_MAX => "page_token_bytes_max",
         _ => "request_bytes_max",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn field_error_names_field_once() {
+        let message = |field, problem| Failure::field(field, problem).to_string();
+        assert_eq!(message("shard_id", "shard 9 is unknown"), "shard_id: shard 9 is unknown");
+        assert_eq!(message("grant", "grant is missing"), "grant is missing");
+        assert_eq!(message("name", "namespace 4 differs"), "name: namespace 4 differs");
+    }
+
+    #[test]
+    fn field_error_of_list_item_names_full_path() {
+        let source = Box::new(ConvertError::Missing { field: "key" });
+        let failure = Failure::from(ConvertError::Item { list: "operations", index: 3, source });
+        assert_eq!(failure.to_string(), "operations[3].key is missing");
     }
 }

@@ -104,11 +104,11 @@ pub(super) fn answer_replicas(
     request: &DescribeReplicasRequest,
 ) -> Result<Vec<DescribedReplica>, Status> {
     if request.cluster_id != access.identity.cluster.0 {
-        return Err(Failure::field("cluster_id", "belongs to a different cluster").into());
+        return Err(Failure::field("cluster_id", "cluster_id belongs to a different cluster").into());
     }
     let count = request.groups.len();
     if count > SHARDS_DESCRIBED_MAX {
-        let problem = format!("has {count} shards; the limit is {SHARDS_DESCRIBED_MAX}");
+        let problem = format!("groups has {count} shards; the limit is {SHARDS_DESCRIBED_MAX}");
         return Err(Failure::field("groups", problem).into());
     }
     let shards: Vec<ShardId> = request.groups.iter().copied().map(ShardId).collect();
@@ -203,12 +203,12 @@ pub(super) async fn answer_vaults(
 ) -> Result<Vec<DescribedVault>, Status> {
     if !access.knows(&request.cluster_id, &request.store_id) {
         return Err(
-            Failure::field("store_id", "does not belong to a member of this cluster").into()
+            Failure::field("store_id", "store_id does not belong to a member of this cluster").into()
         );
     }
     let count = request.vaults.len();
     if count > VAULTS_DESCRIBED_MAX {
-        let problem = format!("has {count} vaults; the limit is {VAULTS_DESCRIBED_MAX}");
+        let problem = format!("vaults has {count} vaults; the limit is {VAULTS_DESCRIBED_MAX}");
         return Err(Failure::field("vaults", problem).into());
     }
     // Stale rows can only under-report progress, so responding without catching up is safe.

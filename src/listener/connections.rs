@@ -115,6 +115,7 @@ impl Connections {
             last_used: AtomicU64::new(arrival),
             held: [AtomicU64::new(0), AtomicU64::new(0)],
             identity: OnceLock::new(),
+            is_tls: AtomicBool::new(false),
             is_client: AtomicBool::new(false),
             close: Mutex::new(Some(close)),
         });

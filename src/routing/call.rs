@@ -343,8 +343,7 @@ impl Call {
         let RouteRequest { vault, reach, .. } = *request;
         match decide(&context.directory.copy, &context.leaders, request) {
             Ok(Route::Local { shard, owner_epoch }) => {
-                let quarantine = &context.signing.quarantine;
-                if quarantine.is_used.load(Ordering::Relaxed) && quarantine.holds(vault) {
+                if context.signing.quarantine.holds(vault) {
                     return self.route_quarantined(request, shard);
                 }
                 if reach == Reach::Leader && !context.shards.leads(shard) {

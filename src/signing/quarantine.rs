@@ -77,9 +77,9 @@ impl QuarantinedVault {
 /// The vaults of this node that are in quarantine.
 #[derive(Debug, Default)]
 pub struct Quarantine {
-    /// True once any vault has been quarantined since startup. Requests check this first, because most nodes never have
-    /// one.
-    pub is_used: AtomicBool,
+    /// True once any vault has been quarantined since startup. Lets [`Quarantine::holds`], which every request
+    /// calls, skip the lock.
+    is_used: AtomicBool,
     vaults: RwLock<BTreeMap<VaultRef, QuarantinedVault>>,
 }
 
@@ -105,7 +105,7 @@ impl Quarantine {
 
     /// True if the vault is in quarantine on this node.
     pub fn holds(&self, vault: VaultRef) -> bool {
-        self.vaults.read().contains_key(&vault)
+        self.is_used.load(Ordering::Relaxed) && self.vaults.read().contains_key(&vault)
     }
 
     /// For a vault in quarantine, the log size at which the signed history differs.

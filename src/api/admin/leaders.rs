@@ -3,19 +3,22 @@
 //! Terms never decrease within a stream, and a stream ends when the node loses contact with the quorum.
 
 use std::pin::pin;
+use std::sync::Arc;
 
 use ledger_proto::convert::ids;
 use ledger_proto::convert::organizations::region;
 use ledger_proto::method;
 use ledger_proto::v1;
 use ledger_types::{NodeId, ShardId, VaultRef};
-use tonic::{Request, Response};
+use tokio_stream::StreamExt as _;
+use tonic::{Extensions, Request, Response};
 
 use crate::api::reads::watch::{WatchSource, in_time, open_watch, spawn_responses};
 use crate::api::service::Api;
 use crate::context::NodeContext;
 use crate::error::Failure;
 use crate::listener::answer_channel::ResponseSender;
+use crate::listener::connections::Caller;
 use crate::listener::places::{ResponseStream, held};
 use crate::routing::{Call, Owner, relayed};
 use crate::shards::vault_contact::VaultContact;
@@ -45,19 +48,19 @@ impl Leader {
         next.term > self.term || (next.term == self.term && self.node.is_none() && next != self)
     }
 
-    fn report(self, call: &Call) -> v1::LeaderUpdate {
+    fn report(self, call: &Call, scheme: Scheme) -> v1::LeaderUpdate {
         let address = self.node.and_then(|node| call.address(node));
         let node = self.node.filter(|_| address.is_some());
         v1::LeaderUpdate {
-            endpoint: address.map_or_else(String::new, url),
+            endpoint: scheme.url(&address.unwrap_or_default()),
             raft_term: self.term,
             leader_node_id: node.map_or(0, |node| node.0),
         }
     }
 
     /// Builds the response to `ResolveRegionLeader`. Errors if no leader is known.
-    fn resolved(self, call: &Call) -> Result<v1::ResolveRegionLeaderResponse, Failure> {
-        let v1::LeaderUpdate { endpoint, raft_term, .. } = self.report(call);
+    fn resolved(self, call: &Call, scheme: Scheme) -> Result<v1::ResolveRegionLeaderResponse, Failure> {
+        let v1::LeaderUpdate { endpoint, raft_term, .. } = self.report(call, scheme);
         if endpoint.is_empty() {
             return Err(Failure::NotLeader { shard: ShardId::SYSTEM, leader: None });
         }
@@ -65,9 +68,36 @@ impl Leader {
     }
 }
 
-/// The form in which published clients connect to a leader.
-fn url(address: String) -> String {
-    format!("http://{address}")
+/// The URL scheme of the client's connection. Published clients use TLS if and only if a leader's URL starts with
+/// `https`, whatever their TLS settings, so the URL must keep the scheme that the client connected with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Scheme {
+    Http,
+    Https,
+}
+
+impl Scheme {
+    fn of(extensions: &Extensions) -> Scheme {
+        match extensions.get::<Arc<Caller>>() {
+            Some(caller) if caller.is_tls() => Scheme::Https,
+            _ => Scheme::Http,
+        }
+    }
+
+    /// The URL of an address, or of a URL that another node returned for a forwarded request. An empty endpoint means
+    /// that there is no leader, and stays empty.
+    fn url(self, endpoint: &str) -> String {
+        let address = endpoint.split_once("://").map_or(endpoint, |(_, address)| address);
+        match self {
+            _ if address.is_empty() => String::new(),
+            Scheme::Http => format!("http://{address}"),
+            Scheme::Https => format!("https://{address}"),
+        }
+    }
+
+    fn apply(self, update: v1::LeaderUpdate) -> v1::LeaderUpdate {
+        v1::LeaderUpdate { endpoint: self.url(&update.endpoint), ..update }
+    }
 }
 
 impl Api {
@@ -75,15 +105,19 @@ impl Api {
         &self,
         request: Request<v1::ResolveRegionLeaderRequest>,
     ) -> Result<Response<v1::ResolveRegionLeaderResponse>, Failure> {
+        let scheme = Scheme::of(request.extensions());
         let (call, message) = Call::begin(&self.slot, request)?;
         region(&message.region)?;
-        let resolve = || Leader::of(&call.context, ShardId::SYSTEM).resolved(&call);
+        let resolve = || Leader::of(&call.context, ShardId::SYSTEM).resolved(&call, scheme);
         match resolve() {
             Ok(answer) => Ok(call.answer(ShardId::SYSTEM, answer)),
             // This node has no replica of `_system` or no contact with its leader, so route the request to the leader.
             Err(_) => {
                 let local = |_| std::future::ready(resolve());
-                call.serve(method::RESOLVE_REGION_LEADER, VaultRef::SYSTEM, message, local).await
+                let mut response = call.serve(method::RESOLVE_REGION_LEADER, VaultRef::SYSTEM, message, local).await?;
+let resolved = response.get_mut();
+resolved.endpoint = scheme.url(&resolved.endpoint);
+Ok(response)
             }
         }
     }
@@ -98,13 +132,17 @@ impl Api {
         let vault = ids::optional_vault_ref(message.namespace_id, message.vault_id)?;
         let vault = vault.unwrap_or(VaultRef::SYSTEM);
         let place = self.watch_permit(&call, &extensions)?;
+        let scheme = Scheme::of(&extensions);
         let owner = match open_watch(method::WATCH_LEADER, &call, vault, message).await? {
-            WatchSource::Remote(answers) => return Ok(answers.map(|all| held(relayed(all), place))),
+            WatchSource::Remote(answers) => {
+let with_scheme = move |update: Result<_, _>| update.map(|update| scheme.apply(update));
+return Ok(answers.map(|all| held(relayed(all).map(with_scheme), place)));
+}
             WatchSource::Local { owner, .. } => owner,
         };
         let api = self.clone();
         let follow = async move |call: Call, answers: ResponseSender<_>| {
-            api.follow_leader(&call, owner, &answers).await
+            api.follow_leader(&call, owner, scheme, &answers).await
         };
         Ok(call.answer(owner.shard, held(spawn_responses(&call, &extensions, follow), place)))
     }
@@ -115,6 +153,7 @@ impl Api {
         &self,
         call: &Call,
         owner: Owner,
+        scheme: Scheme,
         answers: &ResponseSender<v1::LeaderUpdate>,
     ) -> Result<(), Failure> {
         let mut drained = pin!(self.slot.drained());
@@ -129,7 +168,7 @@ impl Api {
             }
             let leader = Leader::of(&call.context, owner.shard);
             if sent.is_replaced_by(leader) && (contact.is_fresh() || leader.node.is_none()) {
-                let report = answers.count(Ok(leader.report(call)));
+                let report = answers.count(Ok(leader.report(call, scheme)));
                 if !in_time(answers.send(report), 0).await? {
                     return Ok(());
                 }
@@ -149,6 +188,14 @@ impl Api {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn leader_url_has_scheme_of_client_connection() {
+        assert_eq!(Scheme::of(&Extensions::new()).url("a:1"), "http://a:1");
+        assert_eq!(Scheme::Https.url("[::1]:1"), "https://[::1]:1");
+        assert_eq!(Scheme::Https.url("http://a:1"), "https://a:1", "forwarded in plaintext");
+        assert_eq!(Scheme::Https.url(""), "", "no leader");
+    }
 
     #[test]
     fn leader_update_is_sent_only_if_newer() {

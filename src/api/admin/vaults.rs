@@ -131,7 +131,7 @@ pub(crate) async fn change_directory(
 fn refused(refusal: SystemRejection) -> Failure {
     match refusal {
         SystemRejection::NamespaceNameTaken { .. } | SystemRejection::NamespaceIdTaken { .. } => {
-            Failure::NameTaken(refusal.to_string())
+            Failure::NamespaceExists(refusal.to_string())
         }
         SystemRejection::UnknownNamespace { .. } => Failure::UnknownNamespace,
         SystemRejection::NamespaceDeleted { .. } => Failure::DeletedNamespace,
@@ -347,14 +347,14 @@ pub(super) fn retention(policy: Option<&v1::BlockRetentionPolicy>) -> Result<Ret
                 0 => Ok(Retention::KEEP_ALL),
                 _ => Err(Failure::field(
                     "retention_policy.retention_blocks",
-                    "retention_blocks must be 0 unless the mode is COMPACTED",
+                    "retention_policy.retention_blocks must be 0 unless the mode is COMPACTED",
                 )),
             }
         }
         Ok(v1::BlockRetentionMode::Compacted) if policy.retention_blocks == 0 => {
             Err(Failure::field(
                 "retention_policy.retention_blocks",
-                "retention_blocks must be at least 1 with COMPACTED",
+                "retention_policy.retention_blocks must be at least 1 with COMPACTED",
             ))
         }
         Ok(v1::BlockRetentionMode::Compacted) => {
@@ -547,7 +547,9 @@ mod tests {
     fn metadata_rejections_map_to_matching_failures() {
         let namespace = NamespaceId(4);
         let taken = refused(SystemRejection::NamespaceNameTaken { namespace });
-        assert!(matches!(taken, Failure::NameTaken(_)));
+        assert!(matches!(taken, Failure::NamespaceExists(_)));
+        let reason = SystemRejection::NamespaceNameTaken { namespace };
+        assert_eq!(taken.to_string(), format!("namespace conflict: {reason}"));
         let unknown = refused(SystemRejection::UnknownNamespace { namespace });
         assert!(matches!(unknown, Failure::UnknownNamespace));
         let early = refused(SystemRejection::NotBootstrapped);

@@ -213,7 +213,7 @@ impl Import {
         };
         let (number, bytes) = (chunk.number, chunk.encoded_len());
         if number == 0 || number > self.next {
-            let problem = format!("chunk number is {number}, expected {}", self.next);
+            let problem = format!("chunk.number is {number}, expected {}", self.next);
             return Err(Failure::field("chunk.number", problem));
         }
         if number < self.next {

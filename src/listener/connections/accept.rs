@@ -121,12 +121,12 @@ pub(super) async fn open(stream: TcpStream, certificates: Arc<Certificates>) -> 
     let mut first = [0];
     let count = stream.peek(&mut first).await?;
     if (count, first[0]) != (1, TLS_HANDSHAKE) {
-        return Ok((Box::new(stream), None));
+        return Ok(Opened { stream: Box::new(stream), is_tls: false, identity: None });
     }
     let stream = TlsAcceptor::from(certificates.config()).accept(stream).await?;
     let proved = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let identity = proved.and_then(identity_of);
-    Ok((Box::new(stream), identity))
+    Ok(Opened { stream: Box::new(stream), is_tls: true, identity })
 }
 
 /// True if the error concerns only this connection, not the next ones.

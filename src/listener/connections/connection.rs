@@ -105,7 +105,8 @@ impl Connection {
         if let Socket::Opening(opening) = &mut self.socket {
             let opened = ready!(opening.as_mut().poll(context));
             self.socket = Socket::Failed;
-            let (stream, identity) = opened?;
+            let Opened { stream, is_tls, identity } = opened?;
+self.caller.is_tls.store(is_tls, Ordering::Relaxed);
             if let Some(identity) = identity {
                 self.caller.identify(identity);
             }
@@ -243,8 +244,13 @@ pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
-/// A newly opened stream and the client's authenticated identity, if any.
-pub(super) type Opened = (Box<dyn ByteStream>, Option<Identity>);
+/// A newly opened stream.
+pub(super) struct Opened {
+    pub(super) stream: Box<dyn ByteStream>,
+    pub(super) is_tls: bool,
+    /// The client's authenticated identity, if any.
+    pub(super) identity: Option<Identity>,
+}
 
 /// The stream of one connection.
 pub(super) enum Socket {
@@ -289,6 +295,7 @@ pub struct Caller {
     pub(super) held: [AtomicU64; 2],
     /// The authenticated identity; unset for anonymous clients.
     pub(super) identity: OnceLock<Identity>,
+    pub(super) is_tls: AtomicBool,
     /// True once the connection has carried a request that was not authenticated as coming from a node.
     pub(super) is_client: AtomicBool,
     pub(super) close: Mutex<Option<oneshot::Sender<()>>>,
@@ -304,6 +311,11 @@ impl Caller {
     pub fn identity(&self) -> &Identity {
         static PLAINTEXT: LazyLock<Identity> = LazyLock::new(Identity::plaintext);
         self.identity.get().unwrap_or(&PLAINTEXT)
+    }
+
+    /// Returns true if the connection uses TLS.
+    pub fn is_tls(&self) -> bool {
+        self.is_tls.load(Ordering::Relaxed)
     }
 
     /// Records an authenticated identity.
