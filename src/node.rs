@@ -179,7 +179,7 @@ async fn serve(
         cluster = %established.identity.cluster, node = established.identity.node.0,
         "node is serving; Raft is running for all local shards"
     );
-    let ending = wait_for_shutdown(&mut signals, &peers, (&mut server, &mut http)).await;
+    let ending = wait_for_shutdown(&mut signals, &peers, &mut server, &mut http).await;
     if ending.is_ok() {
         info!("stopping node");
         slot.enter(Stage::Draining);
@@ -205,7 +205,8 @@ async fn serve(
 async fn wait_for_shutdown<G, H>(
     signals: &mut StopSignals,
     peers: &PeerState,
-    (grpc, http): (&mut JoinHandle<G>, &mut JoinHandle<H>),
+    grpc: &mut JoinHandle<G>,
+    http: &mut JoinHandle<H>,
 ) -> Result<(), NodeError> {
     tokio::select! {
         () = signals.received() => Ok(()),

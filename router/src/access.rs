@@ -122,7 +122,8 @@ impl AccessTable {
         &self,
         identity: &Identity,
         now_s: u64,
-        (earlier, earlier_s): (&AccessTable, u64),
+        earlier: &AccessTable,
+        earlier_s: u64,
     ) -> bool {
         if !self.is_closed || identity.is_local() {
             return false;
@@ -269,7 +270,7 @@ mod tests {
         ]);
         let weaker = table(&[("cert:engine", Role::Reader, vault(3, 7), 0)]);
         let has_lost_grant = |now: &AccessTable, identity, earlier| {
-            now.has_lost_grant(identity, NOW_S, (earlier, NOW_S))
+            now.has_lost_grant(identity, NOW_S, earlier, NOW_S)
         };
         assert!(has_lost_grant(&one, &engine, &open) && !has_lost_grant(&open, &engine, &one));
         assert!(!has_lost_grant(&more, &engine, &one) && has_lost_grant(&one, &engine, &more));
@@ -282,12 +283,12 @@ mod tests {
         let engine = Identity::new("cert:engine");
         let table = table(&[("cert:engine", Role::Writer, vault(3, 7), NOW_S + 5)]);
         assert_eq!((table.next_end_s(NOW_S), table.next_end_s(NOW_S + 5)), (Some(NOW_S + 5), None));
-        assert!(!table.has_lost_grant(&engine, NOW_S + 4, (&table, NOW_S)));
+        assert!(!table.has_lost_grant(&engine, NOW_S + 4, &table, NOW_S));
         let renewed = self::table(&[("cert:engine", Role::Writer, vault(3, 7), NOW_S + 50)]);
-        assert!(!renewed.has_lost_grant(&engine, NOW_S + 5, (&table, NOW_S)), "it was renewed");
-        assert!(table.has_lost_grant(&engine, NOW_S + 5, (&table, NOW_S)));
+        assert!(!renewed.has_lost_grant(&engine, NOW_S + 5, &table, NOW_S), "it was renewed");
+        assert!(table.has_lost_grant(&engine, NOW_S + 5, &table, NOW_S));
         assert!(
-            !table.has_lost_grant(&engine, NOW_S + 6, (&table, NOW_S + 5)),
+            !table.has_lost_grant(&engine, NOW_S + 6, &table, NOW_S + 5),
             "it had nothing any more"
         );
     }

@@ -166,7 +166,7 @@ impl Wanted {
             return Ok(answer(self.shard, first_epoch, Duration::ZERO, String::new()));
         };
         if relocation::is_needed(call, source, self.shard) {
-            return relocation::begin(call, self, (source, vaults, first_epoch)).await;
+            return relocation::begin(call, self, source, vaults, first_epoch).await;
         }
         let (target, access) = (self.shard, &call.context.signing.access);
         let begin = BeginHandOver { source, target, vaults };
@@ -175,7 +175,7 @@ impl Wanted {
             true => hand_over::rehearse(access, &begin, self.pause_max)
                 .await
                 .map(|duration| MoveOutcome { owner: source, owner_epoch: first_epoch, duration }),
-            false => hand_over::hand_over(access, begin, (self.pause_max, time_max)).await,
+            false => hand_over::hand_over(access, begin, self.pause_max, time_max).await,
         };
         match moved {
             Ok(MoveOutcome { owner, owner_epoch, duration }) => {
@@ -188,7 +188,7 @@ impl Wanted {
                 };
                 Ok(answer(owner, owner_epoch, duration, obstacle))
             }
-            Err(error) => refused(call, error, (source, first_epoch)),
+            Err(error) => refused(call, error, source, first_epoch),
         }
     }
 }
@@ -197,7 +197,8 @@ impl Wanted {
 fn refused(
     call: &Call,
     error: MoveError,
-    (owner, owner_epoch): (ShardId, OwnerEpoch),
+    owner: ShardId,
+    owner_epoch: OwnerEpoch,
 ) -> Result<v1::MoveVaultsResponse, Failure> {
     match error {
         MoveError::Unfinished => Err(Failure::OutcomeUnknown),

@@ -389,7 +389,7 @@ impl ServiceRouter {
         };
         // A node that has not joined a cluster has no grants, so the time is irrelevant.
         let now_s = self.api.slot.node.get().map_or(0, |context| context.now_s());
-        let permit = Permit::of((&access, now_s), rpc, caller);
+        let permit = Permit::of(&access, now_s, rpc, caller);
         permit.map(Some).inspect_err(|_| caller.refusals().permission.inc())
     }
 

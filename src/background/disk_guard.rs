@@ -70,9 +70,10 @@ impl DiskGuard {
             let sync_us = syncs.measure(&self.shards.metrics());
             self.disks.set_own(DiskReport { room, sync_us });
             let peers = self.disks.peers();
-            let own = (self.node, room);
-            self.shards.set_disk_room(room, nodes_with(own, &peers, |one| one != DiskRoom::Ample));
-            let now_full = nodes_with(own, &peers, |one| one == DiskRoom::Full);
+            let reported = peers.iter().map(|(node, report)| (*node, report.room));
+            let rooms: Vec<_> = reported.chain([(self.node, room)]).collect();
+            self.shards.set_disk_room(room, nodes_with(&rooms, |one| one != DiskRoom::Ample));
+            let now_full = nodes_with(&rooms, |one| one == DiskRoom::Full);
             if now_full != full {
                 self.shards.set_full_disks(now_full.clone());
                 full = now_full;
@@ -141,13 +142,8 @@ fn say(room: DiskRoom, space: DiskSpace) {
 }
 
 /// The nodes whose free-space state satisfies the predicate.
-fn nodes_with(
-    own: (NodeId, DiskRoom),
-    peers: &[(NodeId, DiskReport)],
-    is_such: fn(DiskRoom) -> bool,
-) -> BTreeSet<NodeId> {
-    let all = peers.iter().map(|(node, report)| (*node, report.room)).chain([own]);
-    all.filter(|(_, room)| is_such(*room)).map(|(node, _)| node).collect()
+fn nodes_with(rooms: &[(NodeId, DiskRoom)], predicate: fn(DiskRoom) -> bool) -> BTreeSet<NodeId> {
+    rooms.iter().filter(|(_, room)| predicate(*room)).map(|(node, _)| *node).collect()
 }
 
 /// Moving average of sync latency.

@@ -104,7 +104,9 @@ pub(super) fn answer_replicas(
     request: &DescribeReplicasRequest,
 ) -> Result<Vec<DescribedReplica>, Status> {
     if request.cluster_id != access.identity.cluster.0 {
-        return Err(Failure::field("cluster_id", "cluster_id belongs to a different cluster").into());
+        return Err(
+            Failure::field("cluster_id", "cluster_id belongs to a different cluster").into()
+        );
     }
     let count = request.groups.len();
     if count > SHARDS_DESCRIBED_MAX {
@@ -161,7 +163,7 @@ pub(super) async fn are_taken(access: &ClusterAccess, shard: ShardId, steps: &[V
     for node in voters.nodes() {
         let (access, steps) = (access.clone(), steps.clone());
         answers.spawn(async move {
-            let found = ask_vaults(&access, node, (shard, &steps[..])).await.unwrap_or_default();
+            let found = ask_vaults(&access, node, shard, &steps).await.unwrap_or_default();
             let is_seen = steps.iter().zip(&found).all(|(step, found)| step.is_seen_in(found));
             (node, found.len() == steps.len() && is_seen)
         });
@@ -173,7 +175,8 @@ pub(super) async fn are_taken(access: &ClusterAccess, shard: ShardId, steps: &[V
 async fn ask_vaults(
     access: &ClusterAccess,
     node: NodeId,
-    (shard, steps): (ShardId, &[VaultStep]),
+    shard: ShardId,
+    steps: &[VaultStep],
 ) -> Option<Vec<DescribedVault>> {
     let number = |step: &VaultStep| VaultNumber {
         namespace: step.vault.namespace.0,
@@ -202,9 +205,11 @@ pub(super) async fn answer_vaults(
     request: &DescribeVaultsRequest,
 ) -> Result<Vec<DescribedVault>, Status> {
     if !access.knows(&request.cluster_id, &request.store_id) {
-        return Err(
-            Failure::field("store_id", "store_id does not belong to a member of this cluster").into()
-        );
+        return Err(Failure::field(
+            "store_id",
+            "store_id does not belong to a member of this cluster",
+        )
+        .into());
     }
     let count = request.vaults.len();
     if count > VAULTS_DESCRIBED_MAX {

@@ -118,7 +118,7 @@ impl ClusterPlanner {
             term.reports.receive_followed(now, node, followed);
             term.reports.receive(now, report);
             let may_leave = if request.asks_to_leave {
-                term.departures.may_leave(node, now, (&nodes[..], &shards[..]), &term.reports)
+                term.departures.may_leave(node, now, &nodes, &shards, &term.reports)
             } else {
                 if !request.is_stopping {
                     term.departures.stays(node);

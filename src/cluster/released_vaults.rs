@@ -77,15 +77,11 @@ async fn place_elsewhere(
     }
     let VaultLookup::Known(entity) = directory.vault(vault) else { return None };
     let shard = directory.shard(entity.shard)?;
-    is_elsewhere(access.identity.node, row, (&entity, &shard)).then(|| (entity, (*shard).clone()))
+    is_elsewhere(access.identity.node, row, &entity, &shard).then(|| (entity, (*shard).clone()))
 }
 
 /// True if the vault has a later owner than its row says, and that shard has no replica on the node.
-fn is_elsewhere(
-    node: NodeId,
-    row: &VaultRow,
-    (entity, shard): (&VaultEntity, &ShardEntity),
-) -> bool {
+fn is_elsewhere(node: NodeId, row: &VaultRow, entity: &VaultEntity, shard: &ShardEntity) -> bool {
     row.is_released
         && entity.owner_epoch > row.owner_epoch
         && entity.shard != row.owner
@@ -125,7 +121,7 @@ mod tests {
             let entity = vault_entity(VAULT, owner, epoch);
             let replica = ShardReplica::founding(NodeId(node), ReplicaId(1000));
             let shard = ShardEntity { id: ShardId(owner), epoch: 1, replicas: vec![replica] };
-            is_elsewhere(NodeId(7), row, (&entity, &shard))
+            is_elsewhere(NodeId(7), row, &entity, &shard)
         };
         assert!(is_elsewhere(&released, 2, 5, 8));
         assert!(!is_elsewhere(&released, 2, 5, 7), "it can be adopted here");

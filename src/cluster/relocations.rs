@@ -118,7 +118,7 @@ async fn take_step(access: ClusterAccess, relocation: RelocationEntity) {
 
 async fn take_hand_over(access: &ClusterAccess, begin: BeginHandOver, pause_max: Duration) {
     let (from, to) = (begin.source.0, begin.target.0);
-    match hand_over(access, begin, (pause_max, VAULT_MOVE_TIMEOUT)).await {
+    match hand_over(access, begin, pause_max, VAULT_MOVE_TIMEOUT).await {
         Ok(outcome) if outcome.owner.0 == to => {
             info!(from, to, "completed vault move for relocation");
         }
@@ -205,7 +205,7 @@ pub async fn rehearse_relocation(
 ) -> Result<(Duration, u64), MoveError> {
     check_accepted(access, &SystemCommand::BeginRelocation(begin.clone()))?;
     let pause_max = Duration::from_millis(begin.pause_max_ms.into());
-    measure_pause(access, (begin.source, begin.source), &begin.vaults, pause_max).await
+    measure_pause(access, begin.source, begin.source, &begin.vaults, pause_max).await
 }
 
 /// The stage of a relocation, and what blocks its next vault move. Must be called on the leader of `_system`.

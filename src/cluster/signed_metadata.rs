@@ -50,16 +50,16 @@ impl ClusterAccess {
         let mut answers = JoinSet::new();
         for address in addresses.iter().cloned() {
             let (access, genesis, known) = (self.clone(), genesis.clone(), voters.clone());
-            let entity = (key.to_owned(), value.to_vec());
-            answers.spawn(Answer::of(access, genesis, address, entity, known));
+            let (key, value) = (key.to_owned(), value.to_vec());
+            answers.spawn(Answer::of(access, genesis, address, key, value, known));
         }
         let is_confirmed = match decided(answers, addresses.len(), &mut voters).await {
             Proved::Value => true,
             // A signed proof outweighs any number of unsigned responses.
             Proved::Other => false,
             Proved::Nothing => {
-                !initial_member_disagrees(self, genesis, (key, value)).await
-                    && majority_reads_value(self, addresses, (key, value)).await
+                !initial_member_disagrees(self, genesis, key, value).await
+                    && majority_reads_value(self, addresses, key, value).await
             }
         };
         if is_confirmed {
@@ -91,10 +91,11 @@ impl Answer {
         access: ClusterAccess,
         genesis: GenesisPromise,
         address: String,
-        (key, value): (String, Vec<u8>),
+        key: String,
+        value: Vec<u8>,
         mut voters: Option<TrustBundle>,
     ) -> Answer {
-        let found = signed_value(&access, &genesis, (&address, &key), &mut voters).await;
+        let found = signed_value(&access, &genesis, &address, &key, &mut voters).await;
         let proved = match found {
             Ok(found) if found.as_ref() == Some(&value) => Proved::Value,
             Ok(_) => {
@@ -140,7 +141,8 @@ async fn decided(
 async fn signed_value(
     access: &ClusterAccess,
     genesis: &GenesisPromise,
-    (address, key): (&str, &str),
+    address: &str,
+    key: &str,
     voters: &mut Option<TrustBundle>,
 ) -> Result<Option<Vec<u8>>, BundleLinkError> {
     let newer = follow_at(access, address, genesis, voters.clone()).await?;
@@ -166,7 +168,8 @@ fn addresses(access: &ClusterAccess) -> Vec<String> {
 async fn majority_reads_value(
     access: &ClusterAccess,
     addresses: Vec<String>,
-    (key, value): (&str, &[u8]),
+    key: &str,
+    value: &[u8],
 ) -> bool {
     let (mut answers, count) = (JoinSet::new(), addresses.len());
     for address in addresses {
@@ -183,7 +186,8 @@ async fn majority_reads_value(
 async fn initial_member_disagrees(
     access: &ClusterAccess,
     genesis: &GenesisPromise,
-    (key, value): (&str, &[u8]),
+    key: &str,
+    value: &[u8],
 ) -> bool {
     let mut answers = JoinSet::new();
     for founder in genesis.founders() {

@@ -55,7 +55,8 @@ fn refused(reason: RefusalReason, detail: &'static str) -> Result<PromiseWrite, 
 /// exist.
 pub fn answer_promise(
     standing: &BootstrapState,
-    (me, expect): (&Founder, usize),
+    me: &Founder,
+    expect: usize,
     seen: Option<ClusterId>,
     promise: &GenesisPromise,
 ) -> Result<PromiseWrite, PromiseRejection> {

@@ -346,7 +346,7 @@ impl PeerState {
         let mut inner = self.inner.lock();
         let expect = self.local.bootstrap_expect as usize;
         let me = self.local.founder();
-        let decided = answer_promise(&inner.standing, (&me, expect), inner.seen_cluster, promise);
+        let decided = answer_promise(&inner.standing, &me, expect, inner.seen_cluster, promise);
         if decided.is_ok() {
             inner.asked_at = Some(Instant::now());
         }

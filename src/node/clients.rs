@@ -135,8 +135,7 @@ async fn follow_roles(
             {
                 warn!(%error, "failed to persist the authorization mode");
             }
-            let before = (earlier.as_ref(), earlier_s);
-            connections.revoke(|identity| now.has_lost_grant(identity, now_s, before));
+            connections.revoke(|identity| now.has_lost_grant(identity, now_s, &earlier, earlier_s));
             (earlier, earlier_s) = (now, now_s);
         }
         let next_end = earlier.next_end_s(now_s).map_or(PAUSE_MAX, |end_s| {

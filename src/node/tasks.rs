@@ -93,7 +93,9 @@ pub(super) fn run_services(
         run("registration", (peers.clone(), settings), |(peers, settings)| {
             keep_registered(peers, settings)
         }),
-        run("leaders", (cluster(), followers.clone()), learn_leaders),
+        run("leaders", (cluster(), followers.clone()), |(access, followers)| {
+            learn_leaders(access, followers)
+        }),
         run("feature-level", (cluster(), peers.clone()), |(access, peers)| {
             feature_level::run(access, peers)
         }),
@@ -137,7 +139,7 @@ where
 }
 
 /// Keeps leader hints current from this node's own replicas, and wakes watchers after a snapshot was installed.
-async fn learn_leaders((access, followers): (ClusterAccess, BlockFollowers)) {
+async fn learn_leaders(access: ClusterAccess, followers: BlockFollowers) {
     let shards = &access.shards;
     let mut installed = 0;
     for poll in 0_u64.. {

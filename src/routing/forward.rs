@@ -64,7 +64,7 @@ impl Call {
             let (mut client, path) = connect(channel, method.path()).await?;
             client.unary(request, path, BoundedCodec::default()).await
         };
-        self.answer_of((shard, leader), remaining, answer).await
+        self.answer_of(shard, leader, remaining, answer).await
     }
 
     /// Forwards a request with a streaming response. The deadline only applies to opening the stream.
@@ -87,7 +87,7 @@ impl Call {
             let (mut client, path) = connect(channel, method.path()).await?;
             client.streaming(request, path, BoundedCodec::default()).await
         };
-        self.answer_of((shard, leader), remaining, answer).await
+        self.answer_of(shard, leader, remaining, answer).await
     }
 
     /// Builds the request to another node, authenticated with this node's token.
@@ -108,7 +108,8 @@ impl Call {
 
     async fn answer_of<A>(
         &self,
-        (shard, leader): (ShardId, Target),
+        shard: ShardId,
+        leader: Target,
         remaining: Duration,
         answer: impl Future<Output = Result<Response<A>, Status>>,
     ) -> Result<Response<A>, Failure> {

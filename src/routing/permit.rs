@@ -43,7 +43,8 @@ impl Permit {
 
     /// Performs the checks that are possible before the message is read. The vault is checked later.
     pub(crate) fn of(
-        (access, now_s): (&AccessTable, u64),
+        access: &AccessTable,
+        now_s: u64,
         rpc: &Rpc,
         caller: &Arc<Caller>,
     ) -> Result<Permit, Failure> {

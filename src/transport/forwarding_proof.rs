@@ -81,16 +81,17 @@ impl ForwardingProofs {
     /// The header value that proves to node `to` that a request comes from this node, at `now_s` (Unix seconds) and for
     /// a while after.
     pub fn pass(&self, to: NodeId, now_s: u64) -> AsciiMetadataValue {
-        self.issue((to, String::new()), now_s)
+        self.issue(to, String::new(), now_s)
     }
 
     /// The same for a request of this node's own, to whoever is at `address`: a pass must be of no use to somebody who has
     /// the address of a former member.
     fn member_pass(&self, address: &str, now_s: u64) -> AsciiMetadataValue {
-        self.issue((BY_ADDRESS, address.to_owned()), now_s)
+        self.issue(BY_ADDRESS, address.to_owned(), now_s)
     }
 
-    fn issue(&self, target: (NodeId, String), now_s: u64) -> AsciiMetadataValue {
+    fn issue(&self, to: NodeId, address: String, now_s: u64) -> AsciiMetadataValue {
+        let target = (to, address);
         let mut own = self.own.lock();
         if let Some((pass, renewed_s)) = own.get(&target)
             && (*renewed_s..renewed_s.saturating_add(VALID_S / 2)).contains(&now_s)
@@ -115,7 +116,7 @@ impl ForwardingProofs {
         key_of: impl FnOnce(NodeId) -> Option<[u8; 32]>,
         now_s: u64,
     ) -> Option<NodeId> {
-        self.check_for((self.node, ""), pass, key_of, now_s)
+        self.check_for(self.node, "", pass, key_of, now_s)
     }
 
     /// The same for a pass with a request that is the node's own, which it sent to this address.
@@ -126,12 +127,13 @@ impl ForwardingProofs {
         key_of: impl FnOnce(NodeId) -> Option<[u8; 32]>,
         now_s: u64,
     ) -> Option<NodeId> {
-        self.check_for((BY_ADDRESS, address), pass, key_of, now_s)
+        self.check_for(BY_ADDRESS, address, pass, key_of, now_s)
     }
 
     fn check_for(
         &self,
-        (to, address): (NodeId, &str),
+        to: NodeId,
+        address: &str,
         pass: &AsciiMetadataValue,
         key_of: impl FnOnce(NodeId) -> Option<[u8; 32]>,
         now_s: u64,

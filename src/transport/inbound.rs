@@ -68,7 +68,7 @@ impl PeerService {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    fn serving(&self) -> Result<&PeerServices, Refusal> {
+    fn serving(&self) -> Result<&PeerServices, Box<Refusal>> {
         let refuse = |detail| self.state.refusal(RefusalReason::NotBootstrapped, detail);
         if self.state.established().is_none() {
             return Err(refuse("this node has not joined a cluster yet"));
@@ -90,7 +90,7 @@ impl PeerService {
         purpose: Purpose,
         bytes: &[u8],
         proof: Option<Proof>,
-    ) -> Result<GenesisPromise, Refusal> {
+    ) -> Result<GenesisPromise, Box<Refusal>> {
         let proof = proof.unwrap_or_default();
         let store = self.state.local().store;
         let statement = Statement::new(purpose, store, &proof.challenge).with(bytes);
@@ -109,11 +109,12 @@ impl PeerService {
     fn change_genesis(
         &self,
         purpose: Purpose,
-        (promise, proof): (Vec<u8>, Option<Proof>),
+        promise: &[u8],
+        proof: Option<Proof>,
         change: fn(&PeerState, &GenesisPromise) -> Changed,
-    ) -> Result<Result<Vec<u8>, Refusal>, Status> {
+    ) -> Result<Result<Vec<u8>, Box<Refusal>>, Status> {
         self.check_no_fault()?;
-        let promise = match self.read_promise(purpose, &promise, proof) {
+        let promise = match self.read_promise(purpose, promise, proof) {
             Ok(promise) => promise,
             Err(refusal) => return Ok(Err(refusal)),
         };
@@ -124,7 +125,7 @@ impl PeerService {
         }
     }
 
-    async fn register(&self, request: JoinRequest) -> Result<Joined, Refusal> {
+    async fn register(&self, request: JoinRequest) -> Result<Joined, Box<Refusal>> {
         let serving = self.serving()?;
         self.state.check_protocol(request.protocol_version)?;
         let joining = self.joining_node(&request)?;
@@ -148,7 +149,7 @@ impl PeerService {
         })
     }
 
-    fn joining_node(&self, request: &JoinRequest) -> Result<JoiningNode, Refusal> {
+    fn joining_node(&self, request: &JoinRequest) -> Result<JoiningNode, Box<Refusal>> {
         let malformed = |error: String| self.state.refusal(RefusalReason::Malformed, error);
         let store = self.state.parse_store(&request.store_id)?;
         let public_key = peers::public_key("public_key", &request.public_key)
@@ -169,7 +170,7 @@ impl PeerService {
         Ok(JoiningNode { node: founder, has_join_secret, feature_level })
     }
 
-    fn join_refusal(&self, refusal: JoinRejection) -> Refusal {
+    fn join_refusal(&self, refusal: JoinRejection) -> Box<Refusal> {
         let reason = match &refusal {
             JoinRejection::NotLeader { .. } => RefusalReason::NotLeader,
             JoinRejection::NameTaken(_) => RefusalReason::NameTaken,
@@ -192,7 +193,7 @@ impl PeerService {
         &self,
         serving: &PeerServices,
         frame: &Frame,
-    ) -> Result<AuthenticatedPeer, Refusal> {
+    ) -> Result<AuthenticatedPeer, Box<Refusal>> {
         let malformed = |detail: String| self.state.refusal(RefusalReason::Malformed, detail);
         peers::lane(frame.lane).map_err(|error| malformed(error.to_string()))?;
         let peer = self.state.check_handshake(frame.identity.as_ref(), &*serving.book)?;
@@ -221,10 +222,15 @@ impl Peer for PeerService {
             self.serving().and_then(|serving| self.state.check_handshake(identity, &*serving.book));
         let answer = match checked {
             Ok(peer) => {
-                let (own, to) = (self.state.identity(), (peer.store(), &*request.challenge));
-                hello_response::Answer::Identity(self.state.prove(own, Purpose::Answer, to))
+                let (own, to) = (self.state.identity(), peer.store());
+                hello_response::Answer::Identity(self.state.prove(
+                    own,
+                    Purpose::Answer,
+                    to,
+                    &request.challenge,
+                ))
             }
-            Err(refusal) => hello_response::Answer::Refusal(refusal),
+            Err(refusal) => hello_response::Answer::Refusal(*refusal),
         };
         let disk = Some(self.state.disks().own().into());
         Ok(Response::new(HelloResponse { answer: Some(answer), wall_ns: wall_clock_ns(), disk }))
@@ -243,7 +249,7 @@ impl Peer for PeerService {
         let serving = match self.serving() {
             Ok(serving) => serving,
             Err(refusal) => {
-                refuse(refusal);
+                refuse(*refusal);
                 return Ok(Response::new(ReceiverStream::new(answer)));
             }
         };
@@ -263,7 +269,7 @@ impl Peer for PeerService {
             }
             Err(refusal) => {
                 tracing::warn!(detail = %refusal.detail, "rejected Raft stream from peer");
-                refuse(refusal);
+                refuse(*refusal);
             }
         }
         Ok(Response::new(ReceiverStream::new(answer)))
@@ -302,10 +308,14 @@ impl Peer for PeerService {
         request: Request<PromiseRequest>,
     ) -> Result<Response<PromiseResponse>, Status> {
         let PromiseRequest { promise, proof } = request.into_inner();
-        let sent = (promise, proof);
-        let answer = match self.change_genesis(Purpose::Promise, sent, PeerState::take_promise)? {
+        let answer = match self.change_genesis(
+            Purpose::Promise,
+            &promise,
+            proof,
+            PeerState::take_promise,
+        )? {
             Ok(store_id) => promise_response::Answer::Promised(Promised { store_id }),
-            Err(refusal) => promise_response::Answer::Refusal(refusal),
+            Err(refusal) => promise_response::Answer::Refusal(*refusal),
         };
         Ok(Response::new(PromiseResponse { answer: Some(answer) }))
     }
@@ -315,10 +325,9 @@ impl Peer for PeerService {
         request: Request<AdoptRequest>,
     ) -> Result<Response<AdoptResponse>, Status> {
         let AdoptRequest { promise, proof } = request.into_inner();
-        let sent = (promise, proof);
-        let answer = match self.change_genesis(Purpose::Adopt, sent, PeerState::adopt)? {
+        let answer = match self.change_genesis(Purpose::Adopt, &promise, proof, PeerState::adopt)? {
             Ok(store_id) => adopt_response::Answer::Adopted(Adopted { store_id }),
-            Err(refusal) => adopt_response::Answer::Refusal(refusal),
+            Err(refusal) => adopt_response::Answer::Refusal(*refusal),
         };
         Ok(Response::new(AdoptResponse { answer: Some(answer) }))
     }
@@ -326,7 +335,7 @@ impl Peer for PeerService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let answer = match self.register(request.into_inner()).await {
             Ok(joined) => join_response::Answer::Joined(joined),
-            Err(refusal) => join_response::Answer::Refusal(refusal),
+            Err(refusal) => join_response::Answer::Refusal(*refusal),
         };
         Ok(Response::new(JoinResponse { answer: Some(answer) }))
     }
@@ -335,7 +344,7 @@ impl Peer for PeerService {
         &self,
         request: Request<DirectoryRequest>,
     ) -> Result<Response<Self::DirectoryStream>, Status> {
-        let serving = self.serving().map_err(not_ready)?;
+        let serving = self.serving().map_err(|_| not_ready())?;
         let DirectoryRequest { from_revision, log_epoch } = request.into_inner();
         let inner = serving.directory.follow(from_revision, log_epoch).await?;
         let mut closing = self.state.closing();
@@ -349,7 +358,7 @@ impl Peer for PeerService {
         &self,
         request: Request<LookupVaultRequest>,
     ) -> Result<Response<LookupVaultResponse>, Status> {
-        let serving = self.serving().map_err(not_ready)?;
+        let serving = self.serving().map_err(|_| not_ready())?;
         let request = request.into_inner();
         let vault = VaultRef::new(request.namespace, request.vault);
         Ok(Response::new(serving.directory.lookup_vault(vault).await?))
@@ -359,13 +368,13 @@ impl Peer for PeerService {
         &self,
         request: Request<LookupNodeRequest>,
     ) -> Result<Response<LookupNodeResponse>, Status> {
-        let serving = self.serving().map_err(not_ready)?;
+        let serving = self.serving().map_err(|_| not_ready())?;
         let node = NodeId(request.into_inner().node_id);
         Ok(Response::new(serving.directory.lookup_node(node)))
     }
 }
 
-fn not_ready(_: Refusal) -> Failure {
+fn not_ready() -> Failure {
     Failure::not_ready("the metadata service has not started yet")
 }
 
@@ -408,7 +417,7 @@ impl InboundStream {
             };
             let Ok(Some(frame)) = next else { return };
             if let Err(refusal) = self.check(&frame) {
-                let refusal = Some(self.state.sign_refusal(refusal, &self.peer));
+                let refusal = Some(self.state.sign_refusal(*refusal, &self.peer));
                 // Do not wait for a sender that does not read its replies.
                 let _ = self.replies.try_send(Ok(FrameReply { refusal, ..FrameReply::default() }));
                 return;
@@ -431,7 +440,7 @@ impl InboundStream {
     }
 
     /// Checks a later frame, and that its sender is still accepted.
-    fn check(&self, frame: &Frame) -> Result<(), Refusal> {
+    fn check(&self, frame: &Frame) -> Result<(), Box<Refusal>> {
         let malformed = |detail: &str| Err(self.state.refusal(RefusalReason::Malformed, detail));
         if frame.sender_store != self.peer.store().0 {
             return malformed("frame sender does not match the stream's sender");

@@ -71,9 +71,9 @@ enum LinkError {
     #[error("RPC failed: {}", .0.message())]
     Call(#[from] Status),
     #[error("rejected by peer ({}): {}", reason_name(.0), .0.detail)]
-    Refused(Refusal),
+    Refused(Box<Refusal>),
     #[error("failed to authenticate peer ({}): {}", reason_name(.0), .0.detail)]
-    Distrusted(Refusal),
+    Distrusted(Box<Refusal>),
     #[error("the address belongs to node {0}")]
     OtherNode(NodeId),
     #[error("peer closed the stream")]
@@ -207,9 +207,10 @@ pub(crate) async fn send_handshake(
     state: &PeerState,
     client: &mut PeerClient<Channel>,
     lane: internal::Lane,
-    to: (StoreId, &[u8]),
+    to: StoreId,
+    peer_challenge: &[u8],
 ) -> Result<(PeerIdentity, HelloResponse, Vec<u8>), Status> {
-    let identity = state.prove(state.identity(), Purpose::Introduce, to);
+    let identity = state.prove(state.identity(), Purpose::Introduce, to, peer_challenge);
     let challenge = draw_challenge();
     let request = HelloRequest {
         identity: Some(identity.clone()),
@@ -315,13 +316,13 @@ impl LaneTask {
             _ => return Err(LinkError::NoAddress),
         };
         let asked = Instant::now();
-        let introduced = send_handshake(state, client, self.wire_lane(), (to, &probed.challenge));
+        let introduced = send_handshake(state, client, self.wire_lane(), to, &probed.challenge);
         let (own, answer, challenge) = introduced.await?;
         let round_trip_ns = u64::try_from(asked.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let identity = match answer.answer {
             Some(hello_response::Answer::Identity(identity)) => identity,
             Some(hello_response::Answer::Refusal(refusal)) => {
-                return Err(LinkError::Refused(refusal));
+                return Err(LinkError::Refused(Box::new(refusal)));
             }
             None => {
                 let reason = RefusalReason::Malformed;
@@ -346,7 +347,7 @@ impl LaneTask {
         loop {
             match replies.message().await {
                 Ok(Some(FrameReply { refusal: Some(refusal), .. })) => {
-                    return LinkError::Refused(refusal);
+                    return LinkError::Refused(Box::new(refusal));
                 }
                 Ok(Some(reply)) => {
                     let now = u64::try_from(self.shared.clock.elapsed().as_nanos());

@@ -21,14 +21,14 @@ pub use serve::{ServeLimits, SnapshotServer, SnapshotService};
 pub trait SnapshotReports: Send + Sync {
     /// Reports that the receiver of a local snapshot is alive, and has everything up to this file and offset; zeros if
     /// unknown.
-    fn progress(&self, shard: ShardId, id: SnapshotId, place: (u32, u64));
+    fn progress(&self, shard: ShardId, id: SnapshotId, file: u32, offset: u64);
     /// A fetch ended. `verified` if the whole snapshot is durable and passed every check.
     fn fetched(&self, shard: ShardId, id: SnapshotId, verified: bool);
 }
 
 impl SnapshotReports for ShardHandle {
-    fn progress(&self, shard: ShardId, id: SnapshotId, place: (u32, u64)) {
-        self.snapshot_progress(shard, id, place);
+    fn progress(&self, shard: ShardId, id: SnapshotId, file: u32, offset: u64) {
+        self.snapshot_progress(shard, id, (file, offset));
     }
 
     fn fetched(&self, shard: ShardId, id: SnapshotId, verified: bool) {

@@ -419,8 +419,12 @@ pub(crate) async fn introduction(
     let answer = to.client().await.probe(internal::ProbeRequest::default()).await.expect("answers");
     let mut identity = state.identity();
     change(&mut identity);
-    let to = (to.state.local().store, &*answer.into_inner().challenge);
-    state.prove(identity, Purpose::Introduce, to)
+    state.prove(
+        identity,
+        Purpose::Introduce,
+        to.state.local().store,
+        &answer.into_inner().challenge,
+    )
 }
 
 /// Adds both nodes to an address book.

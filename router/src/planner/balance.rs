@@ -131,7 +131,9 @@ impl Draft<'_> {
             });
             let others = (measure == Measure::Writes).then(|| self.other_bytes(source, target));
             let movable = movable.filter(|shard| {
-                others.is_none_or(|others| self.keeps_bytes_even(*shard, source, target, others))
+                others.is_none_or(|(least, most)| {
+                    self.keeps_bytes_even(*shard, source, target, least, most)
+                })
             });
             // A shard of half the gap balances the two nodes best.
             let rank =
@@ -167,7 +169,8 @@ impl Draft<'_> {
         shard: usize,
         source: usize,
         target: usize,
-        (least, most): (u64, u64),
+        least: u64,
+        most: u64,
     ) -> bool {
         let weight = self.layout.weight(shard, Measure::Bytes);
         let source = self.layout.load(source, Measure::Bytes) - weight;

@@ -33,7 +33,8 @@ impl Departures {
         &mut self,
         node: NodeId,
         now: Duration,
-        (nodes, shards): (&[Arc<NodeEntity>], &[Arc<ShardEntity>]),
+        nodes: &[Arc<NodeEntity>],
+        shards: &[Arc<ShardEntity>],
         reports: &ReportTable,
     ) -> bool {
         self.waiting.entry(node).or_insert(now);

@@ -59,7 +59,11 @@ impl Leader {
     }
 
     /// Builds the response to `ResolveRegionLeader`. Errors if no leader is known.
-    fn resolved(self, call: &Call, scheme: Scheme) -> Result<v1::ResolveRegionLeaderResponse, Failure> {
+    fn resolved(
+        self,
+        call: &Call,
+        scheme: Scheme,
+    ) -> Result<v1::ResolveRegionLeaderResponse, Failure> {
         let v1::LeaderUpdate { endpoint, raft_term, .. } = self.report(call, scheme);
         if endpoint.is_empty() {
             return Err(Failure::NotLeader { shard: ShardId::SYSTEM, leader: None });
@@ -114,10 +118,12 @@ impl Api {
             // This node has no replica of `_system` or no contact with its leader, so route the request to the leader.
             Err(_) => {
                 let local = |_| std::future::ready(resolve());
-                let mut response = call.serve(method::RESOLVE_REGION_LEADER, VaultRef::SYSTEM, message, local).await?;
-let resolved = response.get_mut();
-resolved.endpoint = scheme.url(&resolved.endpoint);
-Ok(response)
+                let mut response = call
+                    .serve(method::RESOLVE_REGION_LEADER, VaultRef::SYSTEM, message, local)
+                    .await?;
+                let resolved = response.get_mut();
+                resolved.endpoint = scheme.url(&resolved.endpoint);
+                Ok(response)
             }
         }
     }
@@ -135,9 +141,10 @@ Ok(response)
         let scheme = Scheme::of(&extensions);
         let owner = match open_watch(method::WATCH_LEADER, &call, vault, message).await? {
             WatchSource::Remote(answers) => {
-let with_scheme = move |update: Result<_, _>| update.map(|update| scheme.apply(update));
-return Ok(answers.map(|all| held(relayed(all).map(with_scheme), place)));
-}
+                let with_scheme =
+                    move |update: Result<_, _>| update.map(|update| scheme.apply(update));
+                return Ok(answers.map(|all| held(relayed(all).map(with_scheme), place)));
+            }
             WatchSource::Local { owner, .. } => owner,
         };
         let api = self.clone();

@@ -223,7 +223,7 @@ impl Api {
         let listed = blocking(usize::MAX, || {
             let (directory, filter) =
                 (&call.context.directory.copy, VaultFilter { namespace, with_deleted });
-            vault_page(directory, filter, after, (items_max, rows_max))
+            vault_page(directory, filter, after, items_max, rows_max)
         });
         let Some(VaultPage { vaults, mut next }) = listed else {
             return list_elsewhere(&call, message).await;
@@ -486,7 +486,8 @@ fn vault_page(
     directory: &Directory,
     filter: VaultFilter,
     mut after: Option<VaultRef>,
-    (items_max, rows_max): (usize, usize),
+    items_max: usize,
+    rows_max: usize,
 ) -> Option<VaultPage> {
     let (mut page, mut rows_left) = (VaultPage::default(), rows_max);
     while rows_left > 0 {
@@ -581,11 +582,12 @@ mod tests {
     }
 
     /// The vaults of all pages.
-    fn pages(directory: &Directory, limits: (usize, usize)) -> Vec<Vec<u64>> {
+    fn pages(directory: &Directory, items_max: usize, rows_max: usize) -> Vec<Vec<u64>> {
         let filter = VaultFilter { namespace: None, with_deleted: false };
         let (mut pages, mut after) = (Vec::new(), None);
         loop {
-            let page = vault_page(directory, filter, after, limits).expect("it has all vaults");
+            let page = vault_page(directory, filter, after, items_max, rows_max)
+                .expect("it has all vaults");
             pages.push(page.vaults.iter().map(|entity| entity.vault.vault.0).collect());
             match page.next {
                 Some(next) => after = Some(next),
@@ -598,9 +600,9 @@ mod tests {
     fn vault_page_scans_bounded_number_of_rows() {
         use VaultState::{Active, Deleted};
         let directory = directory(&[Deleted, Deleted, Deleted, Active, Active, Active, Deleted]);
-        assert_eq!(pages(&directory, (9, 100)), [[4, 5, 6]]);
-        assert_eq!(pages(&directory, (2, 100)), [vec![4, 5], vec![6]]);
-        assert_eq!(pages(&directory, (3, 100)), [[4, 5, 6]], "no empty page at the end");
-        assert_eq!(pages(&directory, (9, 3)), [vec![], vec![4, 5, 6], vec![]]);
+        assert_eq!(pages(&directory, 9, 100), [[4, 5, 6]]);
+        assert_eq!(pages(&directory, 2, 100), [vec![4, 5], vec![6]]);
+        assert_eq!(pages(&directory, 3, 100), [[4, 5, 6]], "no empty page at the end");
+        assert_eq!(pages(&directory, 9, 3), [vec![], vec![4, 5, 6], vec![]]);
     }
 }

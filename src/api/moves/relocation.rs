@@ -17,9 +17,6 @@ use crate::cluster::relocations::{self, RelocationStage};
 use crate::error::Failure;
 use crate::routing::Call;
 
-/// The shards of a relocation: source, temporary transit shard and target.
-type Route = (ShardId, Option<ShardId>, ShardId);
-
 /// Returns true if the shards are on different nodes. An unknown shard is reported elsewhere.
 pub(super) fn is_needed(call: &Call, source: ShardId, target: ShardId) -> bool {
     let nodes = |shard| nodes_of(call, shard);
@@ -35,14 +32,16 @@ fn nodes_of(call: &Call, shard: ShardId) -> Option<BTreeSet<NodeId>> {
 pub(super) async fn begin(
     call: &Call,
     wanted: &Wanted,
-    (source, vaults, first_epoch): (ShardId, Vec<VaultRef>, OwnerEpoch),
+    source: ShardId,
+    vaults: Vec<VaultRef>,
+    first_epoch: OwnerEpoch,
 ) -> Result<v1::MoveVaultsResponse, Failure> {
     let (target, access) = (wanted.shard, &call.context.signing.access);
     let pause_max_ms = u32::try_from(wanted.pause_max.as_millis()).unwrap_or(u32::MAX);
     let begin = BeginRelocation { source, target, pause_max_ms, vaults };
     let (pause, bytes) = match relocations::rehearse_relocation(access, &begin).await {
         Ok(measured) => measured,
-        Err(error) => return refused(call, error, (source, first_epoch)),
+        Err(error) => return refused(call, error, source, first_epoch),
     };
     check_hosts(call, source, target, bytes).await?;
     let mut transit = None;
@@ -55,7 +54,7 @@ pub(super) async fn begin(
             Err(obstacle) => return Ok(answer(source, first_epoch, Duration::ZERO, obstacle)),
         };
     }
-    let steps = steps(call, (source, transit, target), RelocationStage::Departure, bytes);
+    let steps = steps(call, source, transit, target, RelocationStage::Departure, bytes);
     Ok(v1::MoveVaultsResponse { steps, ..answer(source, first_epoch, pause, String::new()) })
 }
 
@@ -82,14 +81,13 @@ pub(super) async fn follow(
     let owner = located.source.unwrap_or(known.target);
     let (stage, obstacle) = match relocations::progress(access, &known).await {
         Ok(progress) => progress,
-        Err(error) => return refused(call, error, (owner, first_epoch)).map(Some),
+        Err(error) => return refused(call, error, owner, first_epoch).map(Some),
     };
     let obstacle = match obstacle {
         Some(obstacle) => obstacle.to_string(),
         None => placement_obstacle(call, &known).await,
     };
-    let route = (known.source, Some(known.transit), known.target);
-    let steps = steps(call, route, stage, 0);
+    let steps = steps(call, known.source, Some(known.transit), known.target, stage, 0);
     let answer = answer(owner, first_epoch, Duration::ZERO, obstacle);
     Ok(Some(v1::MoveVaultsResponse { steps, ..answer }))
 }
@@ -105,7 +103,9 @@ async fn placement_obstacle(call: &Call, relocation: &RelocationEntity) -> Strin
 /// Describes the remaining steps, including the size of the vaults if it is known.
 fn steps(
     call: &Call,
-    (source, transit, target): Route,
+    source: ShardId,
+    transit: Option<ShardId>,
+    target: ShardId,
     stage: RelocationStage,
     bytes: u64,
 ) -> Vec<String> {

@@ -88,7 +88,11 @@ pub(super) fn wire_shard(
         is_hot,
         reads_per_second: load.reads_per_second,
         dominant_vault: load.dominant_vault().filter(|_| is_hot).map(wire_vault),
-        busiest_vaults: load.busiest_vaults.into_iter().map(busy_vault).collect(),
+        busiest_vaults: load
+            .busiest_vaults
+            .into_iter()
+            .map(|(vault, rate)| busy_vault(vault, rate))
+            .collect(),
         copies: copies(snapshot, shard),
     }
 }
@@ -105,7 +109,7 @@ fn copies(snapshot: &ClusterSnapshot, shard: &ShardEntity) -> Vec<v1::ReplicaCop
     copies.collect()
 }
 
-fn busy_vault((vault, writes_per_second): (VaultRef, u64)) -> v1::BusyVault {
+fn busy_vault(vault: VaultRef, writes_per_second: u64) -> v1::BusyVault {
     v1::BusyVault { vault: Some(wire_vault(vault)), writes_per_second }
 }
 

@@ -117,7 +117,7 @@ impl Api {
         let freshness = Freshness { consistency: Consistency::Eventual, height_min };
         let local = |_: &VaultRow, _: &v1::GetConsistencyProofRequest| {
             let path = call.context.reader.consistency(vault, from_size, to_size);
-            Ok(consistency_response((from_size, to_size), path.map_err(query_failure)?, None))
+            Ok(consistency_response(from_size, to_size, path.map_err(query_failure)?, None))
         };
         call.read(
             method::GET_CONSISTENCY_PROOF,
@@ -138,12 +138,13 @@ impl Api {
         let to_size = signed.state.size;
         let path = call.context.reader.consistency(owner.vault, from_size, to_size);
         let path = path.map_err(query_failure)?;
-        Ok(consistency_response((from_size, to_size), path, Some(signed.note.clone())))
+        Ok(consistency_response(from_size, to_size, path, Some(signed.note.clone())))
     }
 }
 
 fn consistency_response(
-    (from_size, to_size): (u64, u64),
+    from_size: u64,
+    to_size: u64,
     path: Vec<Digest>,
     note: Option<Vec<u8>>,
 ) -> v1::GetConsistencyProofResponse {

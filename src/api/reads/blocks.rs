@@ -61,7 +61,7 @@ impl Api {
             Freshness { consistency: Consistency::Eventual, height_min: message.end_height };
         let local = |row: &VaultRow, message: &v1::GetBlockRangeRequest| {
             let last = message.end_height.min(row.height);
-            let read = || read_range(&call, vault, (message.start_height, last));
+            let read = || read_range(&call, vault, message.start_height, last);
             let blocks = blocking(usize::MAX, read)?;
             Ok(v1::GetBlockRangeResponse { blocks, current_tip: row.height })
         };
@@ -74,7 +74,8 @@ impl Api {
 fn read_range(
     call: &Call,
     vault: VaultRef,
-    (first, last): (u64, u64),
+    first: u64,
+    last: u64,
 ) -> Result<Vec<v1::Block>, Failure> {
     let (mut blocks, mut bytes, bytes_max) = (Vec::new(), 0, call.page_bytes());
     for height in (first..=last).take(PAGE_ITEMS_MAX) {

@@ -125,7 +125,7 @@ impl Api {
         };
         let (api, start_height) = (self.clone(), start_height.unwrap_or(tip + 1));
         let follow = async move |call: Call, answers| {
-            api.follow(&call, (owner, start_height), &content, &answers).await
+            api.follow(&call, owner, start_height, &content, &answers).await
         };
         let answers = spawn_responses(&call, &extensions, follow);
         let mut response = call.answer(owner.shard, held(answers, place));
@@ -146,7 +146,8 @@ impl Api {
     async fn follow<T: WatchContent>(
         &self,
         call: &Call,
-        (owner, from_height): (Owner, u64),
+        owner: Owner,
+        from_height: u64,
         content: &T,
         answers: &ResponseSender<T::Answer>,
     ) -> Result<(), Failure> {

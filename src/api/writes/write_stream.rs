@@ -53,7 +53,7 @@ impl Api {
         let call = Call::begin_stream(&self.slot, metadata, &extensions)?;
         let place = self.data_stream(DataStream::Write, &call, ClientAddress::of(&extensions))?;
         let window = Window::of(&extensions);
-        Ok(Response::new(Box::pin(WriteStream::new(self.clone(), call, inbound, (place, window)))))
+        Ok(Response::new(Box::pin(WriteStream::new(self.clone(), call, inbound, place, window))))
     }
 }
 
@@ -118,7 +118,8 @@ impl WriteStream {
         api: Api,
         call: Call,
         inbound: Streaming<v1::WriteStreamRequest>,
-        (place, window): (StreamPermit, Window),
+        place: StreamPermit,
+        window: Window,
     ) -> WriteStream {
         let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
         let durations = call.context.metrics.durations[METHOD].clone();

@@ -272,8 +272,8 @@ pub(crate) async fn store_at(state: &PeerState, address: &str) -> Option<StoreId
 pub(crate) async fn known_level_of(state: &PeerState, node: &NodeEntity) -> Option<u32> {
     let mut client = client(&node.address)?;
     let (_, drawn) = challenge(state, &mut client).await?;
-    let to = (node.store_id, &*drawn);
-    let introducing = send_handshake(state, &mut client, internal::Lane::Control, to);
+    let introducing =
+        send_handshake(state, &mut client, internal::Lane::Control, node.store_id, &drawn);
     let (_, answer, challenge) = timeout(PROBE_TIMEOUT, introducing).await.ok()?.ok()?;
     let hello_response::Answer::Identity(identity) = answer.answer? else { return None };
     let answering = state.check_answer(&identity, &challenge, &*state.serving()?.book).ok()?;
@@ -323,7 +323,7 @@ pub(crate) async fn introduce(state: &Arc<PeerState>, addresses: Vec<String>) ->
         asked.spawn(async move {
             let (to, drawn) = challenge(&state, &mut client).await?;
             let lane = internal::Lane::Control;
-            let introducing = send_handshake(&state, &mut client, lane, (to, &drawn));
+            let introducing = send_handshake(&state, &mut client, lane, to, &drawn);
             let (_, answer, challenge) = timeout(PROBE_TIMEOUT, introducing).await.ok()?.ok()?;
             Some((answer.answer?, challenge))
         });

@@ -57,7 +57,7 @@ async fn ask_join(
     let mut client = probe::client(address).ok_or(None)?;
     let asking = async {
         let (to, challenge) = probe::challenge(state, &mut client).await?;
-        Some(client.join(state.join_request(cluster, (to, &challenge))).await)
+        Some(client.join(state.join_request(cluster, to, &challenge)).await)
     };
     let answer = match timeout(JOIN_TIMEOUT, asking).await {
         Ok(Some(Ok(answer))) => answer.into_inner().answer,

@@ -189,8 +189,7 @@ async fn follow_one(
             return Err("peer sent a delta instead of the requested full metadata".into());
         }
         let have = cache.copy.revision();
-        let offered = (number, log_epoch_of(&changes));
-        match next_step((have, cache.log_epoch()), offered, is_full) {
+        match next_step(have, cache.log_epoch(), number, log_epoch_of(&changes), is_full) {
             Step::Refuse => return Err(Box::new(EarlierLogEpoch)),
             Step::Wait => {
                 was_behind = true;
@@ -237,7 +236,7 @@ async fn quorum_is_in_current_epoch(cache: &MetadataCache) -> bool {
     for node in voters.nodes() {
         let (Some(address), pass) = (cache.address(node), cache.pass.clone()) else { continue };
         answers.spawn(async move {
-            let asking = has_log(&address, (from_revision, log_epoch), &pass);
+            let asking = has_log(&address, from_revision, log_epoch, &pass);
             (node, matches!(timeout(ANSWER_TIME_MAX, asking).await, Ok(Ok(true))))
         });
     }
@@ -247,7 +246,8 @@ async fn quorum_is_in_current_epoch(cache: &MetadataCache) -> bool {
 /// True if the peer has a replica of `_system` in this log epoch.
 async fn has_log(
     address: &str,
-    (from_revision, log_epoch): (u64, u64),
+    from_revision: u64,
+    log_epoch: u64,
     pass: &MemberPass,
 ) -> Result<bool, Box<dyn Error + Send + Sync>> {
     let mut client = connect(address, pass).await?;
@@ -275,7 +275,7 @@ enum Step {
 
 /// Compares an offered revision with the cache's, each with its log epoch if known. Quorum recovery starts a new log
 /// epoch and may discard revisions that the cache already has.
-fn next_step((have, own): (u64, u64), (number, log): (u64, Option<u64>), is_full: bool) -> Step {
+fn next_step(have: u64, own: u64, number: u64, log: Option<u64>, is_full: bool) -> Step {
     // An empty or retracted cache accepts any log epoch.
     let log = log.filter(|_| have > 0).unwrap_or(own);
     match log.cmp(&own) {
@@ -347,18 +347,18 @@ mod tests {
 
     #[test]
     fn later_log_epoch_replaces_cache_even_at_lower_revision() {
-        let own = (100, 7);
-        assert_eq!(next_step(own, (97, Some(9)), false), Step::RequestFull);
-        assert_eq!(next_step(own, (97, Some(9)), true), Step::Begin);
-        assert_eq!(next_step(own, (103, Some(9)), true), Step::Begin);
-        assert_eq!(next_step(own, (101, Some(3)), true), Step::Refuse);
-        assert_eq!(next_step((0, 7), (97, Some(3)), true), Step::Take, "the copy was retracted");
+        let step = |number, log, is_full| next_step(100, 7, number, log, is_full);
+        assert_eq!(step(97, Some(9), false), Step::RequestFull);
+        assert_eq!(step(97, Some(9), true), Step::Begin);
+        assert_eq!(step(103, Some(9), true), Step::Begin);
+        assert_eq!(step(101, Some(3), true), Step::Refuse);
+        assert_eq!(next_step(0, 7, 97, Some(3), true), Step::Take, "the copy was retracted");
         // Within one log epoch, the higher revision wins.
         for log in [None, Some(7)] {
-            assert_eq!(next_step(own, (99, log), true), Step::Wait);
-            assert_eq!(next_step(own, (100, log), false), Step::Wait);
-            assert_eq!(next_step(own, (100, log), true), Step::Take);
-            assert_eq!(next_step(own, (101, log), false), Step::Take);
+            assert_eq!(step(99, log, true), Step::Wait);
+            assert_eq!(step(100, log, false), Step::Wait);
+            assert_eq!(step(100, log, true), Step::Take);
+            assert_eq!(step(101, log, false), Step::Take);
         }
     }
 

@@ -58,7 +58,8 @@ pub(super) struct Confirmation {
 /// Queries every node with a replica of the source shard. Errors unless all of them respond and agree.
 pub(super) async fn confirm_everywhere(
     access: &ClusterAccess,
-    (source, target): (ShardId, ShardId),
+    source: ShardId,
+    target: ShardId,
     question: Question<'_>,
     time_max: Duration,
 ) -> Result<Confirmation, String> {

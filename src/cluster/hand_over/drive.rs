@@ -74,7 +74,7 @@ async fn decide(access: &ClusterAccess, record: &HandOverEntity) {
         Ok(()) => {
             step!("handover::released");
             let question = Question::Released(&record.vaults);
-            confirm_everywhere(access, (source, target), question, CONFIRM_TIMEOUT).await
+            confirm_everywhere(access, source, target, question, CONFIRM_TIMEOUT).await
         }
         Err(problem) => Err(problem),
     };

@@ -94,8 +94,7 @@ pub async fn rehearse(
     pause_max: Duration,
 ) -> Result<Duration, MoveError> {
     check_accepted(access, &SystemCommand::BeginHandOver(request.clone()))?;
-    let shards = (request.source, request.target);
-    Ok(measure_pause(access, shards, &request.vaults, pause_max).await?.0)
+    Ok(measure_pause(access, request.source, request.target, &request.vaults, pause_max).await?.0)
 }
 
 /// Errors if `_system` would reject the command now.
@@ -116,20 +115,23 @@ pub(in crate::cluster) fn check_accepted(
 /// approximate size of the vaults in bytes.
 pub(in crate::cluster) async fn measure_pause(
     access: &ClusterAccess,
-    shards: (ShardId, ShardId),
+    source: ShardId,
+    target: ShardId,
     vaults: &[VaultRef],
     pause_max: Duration,
 ) -> Result<(Duration, u64), MoveError> {
     let (started, question) = (Instant::now(), Question::Ready(vaults));
     // The first response may have to wait for an election.
-    while let Err(problem) = confirm_everywhere(access, shards, question, CONFIRM_TIMEOUT).await {
+    while let Err(problem) =
+        confirm_everywhere(access, source, target, question, CONFIRM_TIMEOUT).await
+    {
         if started.elapsed() >= WAKE_TIMEOUT {
             return Err(MoveError::NotReady(problem));
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     let begun = Instant::now();
-    let confirmed = confirm_everywhere(access, shards, question, CONFIRM_TIMEOUT).await;
+    let confirmed = confirm_everywhere(access, source, target, question, CONFIRM_TIMEOUT).await;
     let bytes = confirmed.map_err(MoveError::NotReady)?.bytes;
     let expected = begun.elapsed();
     if expected > pause_max {
@@ -146,7 +148,7 @@ pub(in crate::cluster) async fn adopted_bytes(
     vaults: &[VaultRef],
 ) -> Option<u64> {
     let question = Question::Ready(vaults);
-    let adopted = confirm_everywhere(access, (shard, shard), question, CONFIRM_TIMEOUT).await;
+    let adopted = confirm_everywhere(access, shard, shard, question, CONFIRM_TIMEOUT).await;
     Some(adopted.ok()?.bytes)
 }
 
@@ -154,7 +156,8 @@ pub(in crate::cluster) async fn adopted_bytes(
 pub async fn hand_over(
     access: &ClusterAccess,
     request: BeginHandOver,
-    (pause_max, time_max): (Duration, Duration),
+    pause_max: Duration,
+    time_max: Duration,
 ) -> Result<MoveOutcome, MoveError> {
     rehearse(access, &request, pause_max).await?;
     let (source, first) = (request.source, request.vaults.first().copied());

@@ -102,12 +102,13 @@ impl ShardLoads {
         busy.sort_by_key(|shard| Reverse(shard.writes_per_second));
         for shard in busy.into_iter().take(SHARDS_WITH_VAULTS_MAX) {
             let busiest = self.shards[&ShardId(shard.shard)].vaults.busiest();
-            shard.busiest_vaults = busiest.into_iter().map(wire_writes).collect();
+            shard.busiest_vaults =
+                busiest.into_iter().map(|(vault, rate)| wire_writes(vault, rate)).collect();
         }
     }
 }
 
-fn wire_writes((vault, writes_per_second): (VaultRef, u64)) -> VaultWrites {
+fn wire_writes(vault: VaultRef, writes_per_second: u64) -> VaultWrites {
     VaultWrites { namespace: vault.namespace.0, vault: vault.vault.0, writes_per_second }
 }
 

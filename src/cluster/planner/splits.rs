@@ -61,7 +61,7 @@ async fn move_half_of_load(
         other => return Err(format!("failed to create the new shard: {other:?}")),
     };
     for vaults in chosen.chunks(HAND_OVER_VAULTS_MAX) {
-        move_vault_batch(access, vaults, (source, target)).await?;
+        move_vault_batch(access, vaults, source, target).await?;
     }
     Ok((target, chosen.len()))
 }
@@ -83,7 +83,8 @@ fn active_vaults(access: &ClusterAccess, shard: ShardId) -> Vec<VaultRef> {
 async fn move_vault_batch(
     access: &ClusterAccess,
     vaults: &[VaultRef],
-    (source, target): (ShardId, ShardId),
+    source: ShardId,
+    target: ShardId,
 ) -> Result<(), String> {
     let is_left = |vault: &VaultRef| {
         let known = access.directory.copy.vault(*vault);
@@ -99,7 +100,7 @@ async fn move_vault_batch(
             return Ok(());
         }
         let request = BeginHandOver { source, target, vaults };
-        match hand_over(access, request, (PAUSE_MAX, VAULT_MOVE_TIMEOUT)).await {
+        match hand_over(access, request, PAUSE_MAX, VAULT_MOVE_TIMEOUT).await {
             Ok(moved) if moved.owner == target => return Ok(()),
             Ok(_) => obstacle = "a node did not confirm in time".to_owned(),
             Err(error) => obstacle = error.to_string(),

@@ -106,7 +106,7 @@ impl Connection {
             let opened = ready!(opening.as_mut().poll(context));
             self.socket = Socket::Failed;
             let Opened { stream, is_tls, identity } = opened?;
-self.caller.is_tls.store(is_tls, Ordering::Relaxed);
+            self.caller.is_tls.store(is_tls, Ordering::Relaxed);
             if let Some(identity) = identity {
                 self.caller.identify(identity);
             }

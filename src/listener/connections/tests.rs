@@ -15,7 +15,8 @@ fn from(address: &str) -> SocketAddr {
     SocketAddr::new(address.parse().unwrap(), 1)
 }
 
-fn is_closed((_, close): &mut JoinedCaller) -> bool {
+fn is_closed(joined: &mut JoinedCaller) -> bool {
+    let (_, close) = joined;
     close.try_recv().is_ok()
 }
 

@@ -63,7 +63,7 @@ impl PeerState {
         identity: Option<&PeerIdentity>,
         side: HandshakeSide<'_>,
         book: &dyn AddressBook,
-    ) -> Result<AuthenticatedPeer, Refusal> {
+    ) -> Result<AuthenticatedPeer, Box<Refusal>> {
         let Some(identity) = identity else {
             return Err(
                 self.refusal(RefusalReason::Malformed, "the handshake has no peer identity")
@@ -97,7 +97,7 @@ impl PeerState {
         &self,
         request: &JoinRequest,
         book: &dyn AddressBook,
-    ) -> Result<Option<AuthenticatedPeer>, Refusal> {
+    ) -> Result<Option<AuthenticatedPeer>, Box<Refusal>> {
         if book.membership(NodeId(request.node_id)) == Membership::Unknown {
             return Ok(None);
         }
@@ -109,7 +109,7 @@ impl PeerState {
     }
 
     /// Checks that the sender uses this node's protocol version and claims to be in its cluster.
-    fn check_cluster(&self, identity: &PeerIdentity) -> Result<(), Refusal> {
+    fn check_cluster(&self, identity: &PeerIdentity) -> Result<(), Box<Refusal>> {
         let refuse = |reason, detail: &str| Err(self.refusal(reason, detail));
         let BootstrapState::Member(own) = self.standing() else {
             return refuse(
@@ -133,7 +133,7 @@ impl PeerState {
         &self,
         identity: &PeerIdentity,
         book: &dyn AddressBook,
-    ) -> Result<Option<[u8; 32]>, Refusal> {
+    ) -> Result<Option<[u8; 32]>, Box<Refusal>> {
         let (node, store) = (NodeId(identity.node_id), self.parse_store(&identity.store_id)?);
         if node == NodeId(0) || store == self.local.store {
             let detail = "the peer has this node's store ID, or no node ID";
@@ -157,7 +157,7 @@ impl PeerState {
         statement: &Statement,
         proof: &Proof,
         registered_key: &[u8; 32],
-    ) -> Result<AuthenticatedPeer, Refusal> {
+    ) -> Result<AuthenticatedPeer, Box<Refusal>> {
         if !statement.is_signed(registered_key, &proof.signature) {
             let detail = "the signature does not match the node's registered key";
             return Err(self.refusal(RefusalReason::Unproved, detail));
@@ -180,7 +180,7 @@ impl PeerState {
         identity: &PeerIdentity,
         statement: &Statement,
         proof: &Proof,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Box<Refusal>> {
         self.check_join_secret(statement, proof)?;
         self.registry.note(NodeId(identity.node_id), Instant::now());
         Ok(())

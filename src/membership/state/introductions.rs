@@ -51,7 +51,8 @@ impl PeerState {
         &self,
         identity: PeerIdentity,
         purpose: Purpose,
-        (to, challenge): (StoreId, &[u8]),
+        to: StoreId,
+        challenge: &[u8],
     ) -> PeerIdentity {
         let statement = Statement::new(purpose, to, challenge).with_identity(&identity, "");
         let proof = Some(self.local.credentials.prove(&statement, challenge));
@@ -64,7 +65,7 @@ impl PeerState {
         statement: &Statement,
         proof: &Proof,
         public_key: &[u8; 32],
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Box<Refusal>> {
         self.check_fresh(proof)?;
         match statement.is_signed(public_key, &proof.signature) {
             true => Ok(()),
@@ -76,7 +77,7 @@ impl PeerState {
     }
 
     /// Checks that a proof covers a challenge that this process has just issued.
-    pub(crate) fn check_fresh(&self, proof: &Proof) -> Result<(), Refusal> {
+    pub(crate) fn check_fresh(&self, proof: &Proof) -> Result<(), Box<Refusal>> {
         if self.challenges.is_fresh(&proof.challenge, Instant::now()) {
             return Ok(());
         }
@@ -90,7 +91,7 @@ impl PeerState {
         &self,
         statement: &Statement,
         proof: &Proof,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Box<Refusal>> {
         if self.local.credentials.has_join_secret(statement, proof) {
             return Ok(());
         }
@@ -99,17 +100,17 @@ impl PeerState {
     }
 
     /// Creates a rejection and counts it.
-    pub(crate) fn refusal(&self, reason: RefusalReason, detail: impl Into<String>) -> Refusal {
+    pub(crate) fn refusal(&self, reason: RefusalReason, detail: impl Into<String>) -> Box<Refusal> {
         add(&self.metrics.refusals, 1);
         let inner = self.inner.lock();
         let cluster = inner.membership.as_ref().map(|row| row.genesis.cluster());
-        Refusal {
+        Box::new(Refusal {
             reason: reason.into(),
             detail: detail.into(),
             cluster_id: peers::wire_cluster(cluster),
             store_id: self.local.store.0.to_vec(),
             ..Refusal::default()
-        }
+        })
     }
 
     /// Authenticates and admits a node that connects to this one. A rejection is signed if the node is authenticated.
@@ -117,9 +118,9 @@ impl PeerState {
         &self,
         identity: Option<&PeerIdentity>,
         book: &dyn AddressBook,
-    ) -> Result<AuthenticatedPeer, Refusal> {
+    ) -> Result<AuthenticatedPeer, Box<Refusal>> {
         let peer = self.authenticate(identity, HandshakeSide::Request, book)?;
-        self.admit(&peer, book).map_err(|refusal| self.sign_refusal(refusal, &peer))?;
+        self.admit(&peer, book).map_err(|refusal| Box::new(self.sign_refusal(*refusal, &peer)))?;
         Ok(peer)
     }
 
@@ -129,7 +130,7 @@ impl PeerState {
         identity: &PeerIdentity,
         challenge: &[u8],
         book: &dyn AddressBook,
-    ) -> Result<AuthenticatedPeer, Refusal> {
+    ) -> Result<AuthenticatedPeer, Box<Refusal>> {
         let peer = self.authenticate(Some(identity), HandshakeSide::Response(challenge), book)?;
         self.admit(&peer, book)?;
         Ok(peer)
@@ -141,7 +142,7 @@ impl PeerState {
         &self,
         peer: &AuthenticatedPeer,
         book: &dyn AddressBook,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Box<Refusal>> {
         self.check_not_removed(peer, book)?;
         let Speaker { store, boots, instance } = peer.speaker();
         let seen = SeenBoots { boots, instance: Some(instance) };
@@ -176,7 +177,7 @@ impl PeerState {
         &self,
         peer: &AuthenticatedPeer,
         book: &dyn AddressBook,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Box<Refusal>> {
         self.check_not_removed(peer, book)?;
         match self.live.lock().hear(peer.speaker(), Instant::now()) {
             true => Ok(()),
@@ -188,7 +189,7 @@ impl PeerState {
         &self,
         peer: &AuthenticatedPeer,
         book: &dyn AddressBook,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Box<Refusal>> {
         if matches!(book.membership(peer.node()), Membership::Removed(_)) {
             let detail = "the node was removed from the cluster";
             return Err(self.refusal(RefusalReason::Removed, detail));
@@ -201,13 +202,13 @@ impl PeerState {
         self.live.lock().silent_for(store, Instant::now())
     }
 
-    fn copy_refusal(&self, store: StoreId) -> Refusal {
+    fn copy_refusal(&self, store: StoreId) -> Box<Refusal> {
         let detail = format!("another process is running on store {store} or on a copy of it");
         self.refusal(RefusalReason::RolledBack, detail)
     }
 
     /// Checks that both sides speak the same protocol version.
-    pub(crate) fn check_protocol(&self, version: u32) -> Result<(), Refusal> {
+    pub(crate) fn check_protocol(&self, version: u32) -> Result<(), Box<Refusal>> {
         if version == PROTOCOL_VERSION {
             return Ok(());
         }
@@ -216,13 +217,13 @@ impl PeerState {
         Err(self.refusal(RefusalReason::ProtocolVersion, detail))
     }
 
-    pub(crate) fn parse_store(&self, bytes: &[u8]) -> Result<StoreId, Refusal> {
+    pub(crate) fn parse_store(&self, bytes: &[u8]) -> Result<StoreId, Box<Refusal>> {
         let read = peers::store("store_id", bytes);
         read.map_err(|error| self.refusal(RefusalReason::Malformed, error.to_string()))
     }
 
     /// Checks that a store's boot counter has not decreased, and that no two processes share one. Records nothing.
-    pub(crate) fn check_boots(&self, store: StoreId, seen: SeenBoots) -> Result<(), Refusal> {
+    pub(crate) fn check_boots(&self, store: StoreId, seen: SeenBoots) -> Result<(), Box<Refusal>> {
         let known = self.highest_boots(&self.inner.lock(), store);
         self.compare_boots(store, seen, known)
     }
@@ -232,7 +233,7 @@ impl PeerState {
         store: StoreId,
         seen: SeenBoots,
         known: Result<SeenBoots, StateError>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Box<Refusal>> {
         let boots = seen.boots;
         let known = match known {
             Ok(known) => known,

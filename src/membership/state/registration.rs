@@ -66,7 +66,8 @@ impl PeerState {
     pub(crate) fn join_request(
         &self,
         cluster: ClusterId,
-        (to, challenge): (StoreId, &[u8]),
+        to: StoreId,
+        challenge: &[u8],
     ) -> JoinRequest {
         let cluster_id = peers::wire_cluster(Some(cluster));
         let (own, zone) = (PeerIdentity { cluster_id, ..self.identity() }, self.local.zone.clone());

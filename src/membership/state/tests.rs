@@ -58,8 +58,8 @@ async fn handshake_rejects_copy_after_peer_restart() {
     let rows = second.rows.clone();
     let again = PeerState::open(rows, second.state.local().clone()).expect("opens");
     let reason = |state: &PeerState| {
-        let to = (second.state.local().store, &*again.draw_challenge());
-        let identity = state.prove(state.identity(), Purpose::Introduce, to);
+        let (to, challenge) = (second.state.local().store, again.draw_challenge());
+        let identity = state.prove(state.identity(), Purpose::Introduce, to, &challenge);
         let checked = again.check_handshake(Some(&identity), &*second.book);
         checked.err().map(|refusal| refusal.reason())
     };
@@ -169,8 +169,8 @@ fn impostor(node: &TestNode, seed: u8) -> Arc<PeerState> {
 async fn join_signed_with_unregistered_key_changes_nothing() {
     let (first, second) = pair().await;
     let writes = second.rows.writes();
-    let to = (second.state.local().store, &*second.state.draw_challenge());
-    let request = impostor(&first, 99).join_request(ClusterId([0xcc; 16]), to);
+    let (to, challenge) = (second.state.local().store, second.state.draw_challenge());
+    let request = impostor(&first, 99).join_request(ClusterId([0xcc; 16]), to, &challenge);
     let answer = second.client().await.join(request).await.expect("answers").into_inner().answer;
     assert_eq!(second.rows.writes(), writes, "no boot counter is stored");
     let Some(join_response::Answer::Refusal(refusal)) = answer else { panic!("{answer:?}") };

@@ -122,7 +122,7 @@ impl CosignService {
             true => {
                 let header = self.services.access.reader.block_header(asked.vault, asked.size);
                 let (header, _) = header.map_err(not_read)?;
-                Some(entry_index(&header, row.owner, (row.applied_index, row.log_epoch)))
+                Some(entry_index(&header, row.owner, row.applied_index, row.log_epoch))
             }
             false => None,
         };
@@ -133,7 +133,7 @@ impl CosignService {
 /// Index of the Raft entry that produced a block. Returns 0 if the entry is in another Raft log, whose indexes are not
 /// comparable: that of another shard, or of the cluster from which the vault was restored. A restored vault's log epoch
 /// is the Unix second of its restore.
-fn entry_index(header: &BlockHeader, owner: ShardId, (applied, log_epoch): (u64, u64)) -> u64 {
+fn entry_index(header: &BlockHeader, owner: ShardId, applied: u64, log_epoch: u64) -> u64 {
     let is_later = header.timestamp_ns / 1_000_000_000 >= log_epoch;
     let is_here = header.shard == owner.0 && header.index <= applied && is_later;
     if is_here { header.index } else { 0 }
@@ -210,7 +210,7 @@ mod tests {
             let timestamp_ns = second * 1_000_000_000;
             let position = EntryPosition { shard, term: 6, index, timestamp_ns };
             let header = BlockHeader::genesis(VaultRef::new(4, 5), Digest::ZERO, 1, position);
-            entry_index(&header, ShardId(3), (80, 100))
+            entry_index(&header, ShardId(3), 80, 100)
         };
         assert_eq!(index(3, 51, 100), 51);
         assert_eq!(index(4, 51, 100), 0, "of another shard");

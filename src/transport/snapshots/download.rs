@@ -156,9 +156,9 @@ impl Download {
         });
         self.staging = Some(opening.await??);
         self.count_received();
-        while let Some(place) = self.place() {
-            self.report_resumed(place);
-            match self.attempt(place).await {
+        while let Some((file, offset)) = self.position() {
+            self.report_resumed(file, offset);
+            match self.attempt(file, offset).await {
                 Ok(()) => {}
                 Err(AttemptError::Fetch(error)) => return Err(error),
                 Err(AttemptError::Link(error)) => self.classify(error).await?,
@@ -177,23 +177,25 @@ impl Download {
     }
 
     /// Position of the next missing byte.
-    fn place(&self) -> Option<(u32, u64)> {
+    fn position(&self) -> Option<(u32, u64)> {
         self.staging.as_ref().expect("the staging comes back from every write").next()
     }
 
     /// Bytes of the snapshot before this position.
-    fn bytes_before(&self, (file, offset): (u32, u64)) -> u64 {
+    fn bytes_before(&self, file: u32, offset: u64) -> u64 {
         let before = self.manifest.files.iter().take(file as usize).map(|file| file.bytes);
         before.sum::<u64>() + offset
     }
 
     fn count_received(&self) {
-        let bytes = self.place().map_or(self.manifest.bytes(), |place| self.bytes_before(place));
+        let bytes = self
+            .position()
+            .map_or(self.manifest.bytes(), |(file, offset)| self.bytes_before(file, offset));
         self.received_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    fn report_resumed(&self, place: (u32, u64)) {
-        let byte = self.bytes_before(place);
+    fn report_resumed(&self, file: u32, offset: u64) {
+        let byte = self.bytes_before(file, offset);
         if byte > 0 || self.failures > 0 {
             info!(shard = %self.manifest.shard, snapshot = %self.manifest.id, byte,
                 attempt = self.failures, "resuming snapshot fetch");
@@ -235,9 +237,8 @@ impl Download {
     }
 
     /// Opens one stream and accepts chunks until the snapshot is complete.
-    async fn attempt(&mut self, place: (u32, u64)) -> Result<(), AttemptError> {
+    async fn attempt(&mut self, file: u32, offset: u64) -> Result<(), AttemptError> {
         let links = self.links.clone();
-        let (file, offset) = place;
         let (asking, snapshot) = (links.asking, self.manifest.id.0);
         let (cluster, node, store) = (asking.cluster, asking.node, asking.store);
         let fetch = FetchInput { cluster, node, store, snapshot, file, offset };
@@ -249,7 +250,7 @@ impl Download {
             let next = self.unless_stopped(next).await.map_err(AttemptError::Fetch)?;
             let response = next.map_err(|_| LinkError::TimedOut)??;
             self.take(piece_of(response)?).await?;
-            if self.place().is_none() {
+            if self.position().is_none() {
                 return Ok(());
             }
         }

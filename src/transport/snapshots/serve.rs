@@ -188,7 +188,7 @@ impl SnapshotServer {
     }
 
     /// Reports to the shard that a receiver is alive and what it has, unless the last report was very recent.
-    fn report(&self, shard: ShardId, id: SnapshotId, place: (u32, u64)) {
+    fn report(&self, shard: ShardId, id: SnapshotId, file: u32, offset: u64) {
         let mut reported = self.reported.lock();
         reported.retain(|_, at| at.elapsed() < PROGRESS_EVERY);
         if reported.contains_key(&id) {
@@ -196,7 +196,7 @@ impl SnapshotServer {
         }
         reported.insert(id, Instant::now());
         drop(reported);
-        self.reports.progress(shard, id, place);
+        self.reports.progress(shard, id, file, offset);
     }
 
     /// Waits until this many bytes may be sent. Streams wait for each other's bytes, not for the lock.
@@ -241,22 +241,26 @@ impl ChunkStream {
     }
 
     /// Sends everything from this position on; returns the number of bytes.
-    async fn send_from(&self, id: SnapshotId, file: u32, offset: u64) -> Result<u64, String> {
+    async fn send_from(
+        &self,
+        id: SnapshotId,
+        mut file: u32,
+        mut offset: u64,
+    ) -> Result<u64, String> {
         let server = &self.server;
-        let mut place = (file, offset);
         let mut sent = 0;
         loop {
             let (store, bytes_max) = (server.store.clone(), server.piece_bytes());
             let is_first = sent == 0;
             let reading = tokio::task::spawn_blocking(move || {
                 fail_point!("snapshot::serve_chunk");
-                read_piece(&store, id, place, bytes_max, is_first)
+                read_piece(&store, id, file, offset, bytes_max, is_first)
             });
             let piece = match reading.await.map_err(|error| error.to_string())? {
                 Ok(Some(piece)) => piece,
                 Ok(None) => {
                     // The final report must not be suppressed after a fast transfer.
-                    server.reports.progress(self.shard, id, place);
+                    server.reports.progress(self.shard, id, file, offset);
                     return Ok(sent);
                 }
                 Err(refused) => {
@@ -267,9 +271,9 @@ impl ChunkStream {
             };
             let bytes = piece.data.len() as u64;
             server.wait_for_rate(bytes).await;
-            place = (piece.file, piece.offset + bytes);
+            (file, offset) = (piece.file, piece.offset + bytes);
             self.put(FetchResponse { answer: Some(Answer::Chunk(piece.into())) }).await?;
-            server.report(self.shard, id, place);
+            server.report(self.shard, id, file, offset);
             sent += bytes;
         }
     }
@@ -287,17 +291,20 @@ impl ChunkStream {
 fn read_piece(
     store: &SnapshotStore,
     id: SnapshotId,
-    place: (u32, u64),
+    first_file: u32,
+    first_offset: u64,
     bytes_max: usize,
     is_first: bool,
 ) -> Result<Option<Piece>, RefusalText> {
-    let (mut file, mut offset) = place;
+    let (mut file, mut offset) = (first_file, first_offset);
     loop {
         let data = match store.read_chunk(id, file, offset, bytes_max) {
             Ok(data) => data,
             Err(SnapshotError::Unknown(_)) => return Err(unknown(id)),
             // It is the end of the snapshot only if the position follows one of its files.
-            Err(SnapshotError::UnknownFile { .. }) if !is_first || (file, offset) != place => {
+            Err(SnapshotError::UnknownFile { .. })
+                if !is_first || (file, offset) != (first_file, first_offset) =>
+            {
                 return Ok(None);
             }
             Err(error) => return Err((FetchRefusalReason::Unreadable, error.to_string())),
@@ -315,7 +322,8 @@ fn unknown(id: SnapshotId) -> RefusalText {
 }
 
 /// A rejection as a response message.
-fn refusal((reason, detail): RefusalText) -> FetchResponse {
+fn refusal(text: RefusalText) -> FetchResponse {
+    let (reason, detail) = text;
     let refusal = FetchRefusal { reason: reason.into(), detail };
     FetchResponse { answer: Some(Answer::Refusal(refusal)) }
 }

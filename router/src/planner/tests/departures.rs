@@ -4,8 +4,13 @@ use super::*;
 
 /// Requests that a node may exit, while the others keep reporting.
 fn may_leave(cluster: &Cluster, departures: &mut Departures, node: u64) -> bool {
-    let directory = (&cluster.nodes[..], &cluster.shards[..]);
-    departures.may_leave(NodeId(node), cluster.now, directory, &cluster.reports)
+    departures.may_leave(
+        NodeId(node),
+        cluster.now,
+        &cluster.nodes,
+        &cluster.shards,
+        &cluster.reports,
+    )
 }
 
 #[test]

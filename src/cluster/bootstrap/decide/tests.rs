@@ -174,39 +174,36 @@ fn proposer_withdraws_genesis_that_cannot_complete() {
 #[test]
 fn promises_are_exclusive() {
     let promise = genesis(7, &[1, 2, 3]);
-    let two = (&founder(2), 3);
+    let two = &founder(2);
     assert_eq!(
-        answer_promise(&BootstrapState::Alone, two, None, &promise),
+        answer_promise(&BootstrapState::Alone, two, 3, None, &promise),
         Ok(PromiseWrite::Genesis)
     );
     let held = BootstrapState::Promised(promise.clone());
-    assert_eq!(answer_promise(&held, two, None, &promise), Ok(PromiseWrite::Nothing));
+    assert_eq!(answer_promise(&held, two, 3, None, &promise), Ok(PromiseWrite::Nothing));
     let reason =
         |answer: Result<PromiseWrite, PromiseRejection>| answer.expect_err("refused").reason;
     let other = genesis(8, &[1, 2, 3]);
-    assert_eq!(reason(answer_promise(&held, two, None, &other)), RefusalReason::OtherPromise);
+    assert_eq!(reason(answer_promise(&held, two, 3, None, &other)), RefusalReason::OtherPromise);
     assert_eq!(reason(answer_adopt(&held, &other)), RefusalReason::OtherPromise);
     assert_eq!(reason(answer_adopt(&BootstrapState::Alone, &promise)), RefusalReason::OtherPromise);
     assert_eq!(answer_adopt(&held, &promise), Ok(PromiseWrite::Genesis));
     let member = BootstrapState::Member(promise.cluster());
     assert_eq!(answer_adopt(&member, &promise), Ok(PromiseWrite::Nothing));
     let bootstrapped = RefusalReason::AlreadyBootstrapped;
-    assert_eq!(reason(answer_promise(&member, two, None, &other)), bootstrapped);
+    assert_eq!(reason(answer_promise(&member, two, 3, None, &other)), bootstrapped);
     let alone = &BootstrapState::Alone;
-    let unknown_peer = (&founder(5), 3);
     assert_eq!(
-        reason(answer_promise(alone, unknown_peer, None, &promise)),
+        reason(answer_promise(alone, &founder(5), 3, None, &promise)),
         RefusalReason::UnknownStore
     );
-    let hasty = (&founder(2), 2);
-    assert_eq!(reason(answer_promise(alone, hasty, None, &promise)), RefusalReason::Malformed);
-    let proposer = (&founder(1), 3);
+    assert_eq!(reason(answer_promise(alone, two, 2, None, &promise)), RefusalReason::Malformed);
     assert_eq!(
-        reason(answer_promise(alone, proposer, None, &promise)),
+        reason(answer_promise(alone, &founder(1), 3, None, &promise)),
         RefusalReason::OtherPromise
     );
     let seen = Some(ClusterId([1; 16]));
-    assert_eq!(reason(answer_promise(alone, two, seen, &promise)), RefusalReason::OtherCluster);
+    assert_eq!(reason(answer_promise(alone, two, 3, seen, &promise)), RefusalReason::OtherCluster);
 }
 
 /// A message in flight.
@@ -384,8 +381,9 @@ impl World {
         match message {
             Message::Promise { drive, from, promise } => {
                 let node = &mut self.nodes[to];
-                let me = (&node.founder, self.expect);
-                let Ok(write) = answer_promise(&node.standing, me, node.seen, &promise) else {
+                let Ok(write) =
+                    answer_promise(&node.standing, &node.founder, self.expect, node.seen, &promise)
+                else {
                     return;
                 };
                 if write == PromiseWrite::Genesis {

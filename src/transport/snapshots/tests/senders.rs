@@ -43,7 +43,7 @@ impl ReportLog {
 }
 
 impl SnapshotReports for ReportLog {
-    fn progress(&self, shard: ShardId, id: SnapshotId, _place: (u32, u64)) {
+    fn progress(&self, shard: ShardId, id: SnapshotId, _file: u32, _offset: u64) {
         self.progress.lock().push((shard, id));
     }
 
