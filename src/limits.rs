@@ -5,3 +5,5 @@
 pub mod admission;
 pub mod latest;
 pub mod past_reads;
+pub mod quota;
+pub mod token_bucket;

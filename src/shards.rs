@@ -4,6 +4,7 @@
 
 pub mod block_feed;
 pub mod leadership;
+pub mod recent_blocks;
 mod requests;
 pub mod vault_contact;
 

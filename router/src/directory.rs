@@ -1,30 +1,24 @@
-//! Metadata cache, leader hints and the routing decision: serve a request locally, or forward it to another node.
+//! Metadata cache: the nodes, shards, namespaces and vaults at one revision of `_system`.
 //!
-//! The cache holds nodes, shards, namespaces and vaults at one revision of `_system`. Routing resolves namespace,
-//! vault, shard and leader in that order, and forwards a request at most once. It never waits or retries; the caller
-//! does. A cache miss is never reported as an absent vault, and leader hints are ordered by Raft term, so a stale hint
-//! cannot replace a newer one.
-//! cached is not called absent, and an older report of a leader never replaces a newer one; Raft terms order them.
+//! A node may cache only recently used vaults. A cache miss is never reported as an absent vault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ledger_proof::TrustBundle;
 use ledger_proof::system_entity::{
-    ClusterEntity, NamespaceEntity, NamespaceState, NodeEntity, NodeState, RecoveryEntity,
-    ShardEntity, TombstoneEntity, VaultEntity, VaultState,
+    ClusterEntity, NamespaceEntity, NodeEntity, NodeState, RecoveryEntity, ShardEntity,
+    TombstoneEntity, VaultEntity,
 };
-use ledger_types::{NamespaceId, NodeId, OwnerEpoch, ReplicaId, ShardId, StoreId, VaultRef};
+use ledger_types::{NamespaceId, NodeId, ReplicaId, ShardId, StoreId, VaultRef};
 use lru::LruCache;
 use parking_lot::{Mutex, RwLock};
-use thiserror::Error;
 
 use crate::access::AccessTable;
-use crate::placement::{nth_choice, voters_of};
 
 pub use updates::{Delta, DirectoryError, EntityChange};
 
@@ -302,248 +296,4 @@ struct CachedVault {
     entity: VaultEntity,
     /// The revision at which the entity was read or changed.
     revision: u64,
-}
-
-/// The owner epoch of `_system`'s own chain, which never moves to another shard.
-const SYSTEM_OWNER_EPOCH: OwnerEpoch = OwnerEpoch(1);
-
-/// Which replicas can serve a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reach {
-    /// Only the leader: writes and linearizable reads.
-    Leader,
-    /// Any replica: reads that may be stale.
-    AnyReplica,
-}
-
-/// The properties of a request that matter for routing.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RouteRequest {
-    /// The target vault; [`VaultRef::SYSTEM`] for metadata changes.
-    pub vault: VaultRef,
-    /// Which replicas can serve it.
-    pub reach: Reach,
-    /// The node that routes the request.
-    pub local: NodeId,
-    /// True if another node forwarded the request, which must not be forwarded again.
-    pub forwarded: bool,
-    /// How many nodes were tried without success: when no leader is known, each attempt picks another voter.
-    pub attempt: u32,
-}
-
-/// A node to forward to.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Target {
-    /// The node.
-    pub node: NodeId,
-    /// Its address, `host:port`.
-    pub address: String,
-}
-
-/// The routing decision for a request.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "fields are named after what they hold")]
-pub enum Route {
-    /// Serve the request locally.
-    Local {
-        shard: ShardId,
-        /// The owner epoch to use for the proposal or read.
-        owner_epoch: OwnerEpoch,
-    },
-    /// Forward the request to a node that serves it or returns a leader hint.
-    Forward { target: Target, shard: ShardId },
-    /// The vault must be looked up on a voter of `_system` first; then decide again.
-    Lookup { vault: VaultRef },
-}
-
-/// Why a request cannot be routed.
-#[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[allow(missing_docs, reason = "the messages say it")]
-pub enum RouteError {
-    #[error("namespace {namespace} does not exist")]
-    UnknownNamespace { namespace: NamespaceId },
-    /// The namespace is deleted or being deleted.
-    #[error("namespace {namespace} is deleted")]
-    NamespaceDeleted { namespace: NamespaceId },
-    #[error("vault {vault} does not exist")]
-    UnknownVault { vault: VaultRef },
-    /// The vault is deleted or being deleted.
-    #[error("vault {vault} is deleted")]
-    VaultDeleted { vault: VaultRef },
-    /// The vault has no first block yet. Transient.
-    #[error("vault {vault} is not ready yet")]
-    VaultNotReady {
-        vault: VaultRef,
-        /// The shard that will create its first block.
-        shard: ShardId,
-    },
-    /// The shard is missing from this node's metadata, which is stale. Transient.
-    #[error("shard {shard} is not in the local metadata yet")]
-    UnknownShard { shard: ShardId },
-    /// This node has a replica of the shard but knows no leader. Transient.
-    #[error("shard {shard} has no leader at the moment")]
-    NoLeader { shard: ShardId },
-    /// The request was forwarded here, and this node does not lead the shard.
-    #[error("this node does not lead shard {shard}")]
-    NotLeader {
-        shard: ShardId,
-        /// Its leader, if this node knows it.
-        leader: Option<Target>,
-    },
-    /// The request was forwarded here, and this node has no replica of the shard.
-    #[error("this node has no replica of shard {shard}")]
-    NoReplica { shard: ShardId },
-    /// The node that should serve the request is missing from this node's metadata. Transient.
-    #[error("node {node} is not in the local metadata yet")]
-    UnknownNode { node: NodeId },
-}
-
-/// Decides where a request goes.
-pub fn decide(
-    directory: &Directory,
-    hints: &LeaderHints,
-    request: &RouteRequest,
-) -> Result<Route, RouteError> {
-    let (shard, owner_epoch) = match owner(directory, request.vault)? {
-        Some(owner) => owner,
-        None => return Ok(Route::Lookup { vault: request.vault }),
-    };
-    let entity = directory.shard(shard).ok_or(RouteError::UnknownShard { shard })?;
-    let has_replica = entity.replicas.iter().any(|replica| replica.node == request.local);
-    let leader = hints.leader(shard);
-    let is_served_here = match request.reach {
-        Reach::Leader => leader == Some(request.local),
-        Reach::AnyReplica => has_replica,
-    };
-    if is_served_here {
-        return Ok(Route::Local { shard, owner_epoch });
-    }
-    if request.forwarded {
-        return Err(match request.reach {
-            Reach::Leader => {
-                let leader = leader.and_then(|node| target(directory, node).ok());
-                RouteError::NotLeader { shard, leader }
-            }
-            Reach::AnyReplica => RouteError::NoReplica { shard },
-        });
-    }
-    let node = match leader {
-        Some(node) if node != request.local => node,
-        _ if has_replica => return Err(RouteError::NoLeader { shard }),
-        _ => guess(&entity, request)?,
-    };
-    Ok(Route::Forward { target: target(directory, node)?, shard })
-}
-
-/// The vault's shard and owner epoch, or `None` if they must be looked up.
-fn owner(
-    directory: &Directory,
-    vault: VaultRef,
-) -> Result<Option<(ShardId, OwnerEpoch)>, RouteError> {
-    if vault == VaultRef::SYSTEM {
-        return Ok(Some((ShardId::SYSTEM, SYSTEM_OWNER_EPOCH)));
-    }
-    let namespace = vault.namespace;
-    match directory.namespace(namespace).map(|entity| entity.state) {
-        None => return Err(RouteError::UnknownNamespace { namespace }),
-        Some(NamespaceState::Active) => {}
-        Some(NamespaceState::Deleting | NamespaceState::Deleted) => {
-            return Err(RouteError::NamespaceDeleted { namespace });
-        }
-    }
-    let entity = match directory.vault(vault) {
-        VaultLookup::Known(entity) => entity,
-        VaultLookup::Absent => return Err(RouteError::UnknownVault { vault }),
-        VaultLookup::NotCached => return Ok(None),
-    };
-    match entity.state {
-        VaultState::Active => Ok(Some((entity.shard, entity.owner_epoch))),
-        VaultState::Creating => Err(RouteError::VaultNotReady { vault, shard: entity.shard }),
-        VaultState::Deleting | VaultState::Deleted => Err(RouteError::VaultDeleted { vault }),
-    }
-}
-
-/// Picks a voter to try when the leader is unknown. The voter serves the request or returns a leader hint.
-fn guess(entity: &Arc<ShardEntity>, request: &RouteRequest) -> Result<NodeId, RouteError> {
-    let choice = nth_choice(entity.id, &voters_of(entity), request.attempt);
-    choice.map(|voter| voter.node).ok_or(RouteError::NoLeader { shard: entity.id })
-}
-
-fn target(directory: &Directory, node: NodeId) -> Result<Target, RouteError> {
-    let entity = directory.node(node).ok_or(RouteError::UnknownNode { node })?;
-    Ok(Target { node, address: entity.address.clone() })
-}
-
-/// The last known leader of a shard.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeaderHint {
-    /// The Raft term of the report.
-    pub term: u64,
-    /// The leader of that term, if it is known and was not found to be unreachable.
-    pub leader: Option<NodeId>,
-}
-
-/// Thread-safe cache of the last known leader of each shard.
-#[derive(Debug, Default)]
-pub struct LeaderHints {
-    hints: RwLock<BTreeMap<ShardId, LeaderHint>>,
-    changes: AtomicU64,
-    suspected: Mutex<BTreeSet<ShardId>>,
-}
-
-impl LeaderHints {
-    /// No hints.
-    pub fn new() -> LeaderHints {
-        LeaderHints::default()
-    }
-
-    /// Records who leads `shard` in `term`, or that a term began whose leader is unknown. A lower term changes nothing,
-    /// and within a term a known leader is kept: a term has at most one. Returns true if the hint changed.
-    pub fn learn(&self, shard: ShardId, term: u64, leader: Option<NodeId>) -> bool {
-        let mut hints = self.hints.write();
-        let hint = hints.entry(shard).or_insert(LeaderHint { term: 0, leader: None });
-        let newer = term > hint.term || (term == hint.term && hint.leader.is_none());
-        let changed = newer && *hint != LeaderHint { term, leader };
-        if changed {
-            *hint = LeaderHint { term, leader };
-            self.changes.fetch_add(1, Ordering::Relaxed);
-        }
-        changed
-    }
-
-    /// Counts hint updates, so that a waiter can detect a change without comparing all hints.
-    pub fn changes(&self) -> u64 {
-        self.changes.load(Ordering::Relaxed)
-    }
-
-    /// Drops the hint for `shard` after `node` failed to respond as its leader, unless the hint already names another
-    /// node. A new report in the same or a later term restores it.
-    pub fn suspect(&self, shard: ShardId, node: NodeId) {
-        if let Some(hint) = self.hints.write().get_mut(&shard)
-            && hint.leader == Some(node)
-        {
-            hint.leader = None;
-            self.suspected.lock().insert(shard);
-        }
-    }
-
-    /// The shards whose leader was dropped by [`LeaderHints::suspect`] since the last call. For a single consumer.
-    pub fn take_suspected(&self) -> BTreeSet<ShardId> {
-        std::mem::take(&mut self.suspected.lock())
-    }
-
-    /// The hint for `shard`.
-    pub fn get(&self, shard: ShardId) -> Option<LeaderHint> {
-        self.hints.read().get(&shard).copied()
-    }
-
-    /// The leader of `shard`, if known.
-    pub fn leader(&self, shard: ShardId) -> Option<NodeId> {
-        self.get(shard)?.leader
-    }
-
-    /// Every hint, by shard.
-    pub fn all(&self) -> Vec<(ShardId, LeaderHint)> {
-        self.hints.read().iter().map(|(shard, hint)| (*shard, *hint)).collect()
-    }
 }

@@ -6,15 +6,16 @@
 
 mod access;
 mod directory;
+mod hints;
 pub mod members;
 pub mod placement;
 pub mod planner;
 pub mod readiness;
+mod route;
 #[cfg(test)]
 mod script;
 
 pub use access::{AccessTable, Identity};
-pub use directory::{
-    Delta, Directory, DirectoryError, EntityChange, LeaderHint, LeaderHints, Reach, Route,
-    RouteError, RouteRequest, Target, VaultLookup, VaultScope, decide,
-};
+pub use directory::{Delta, Directory, DirectoryError, EntityChange, VaultLookup, VaultScope};
+pub use hints::{LeaderHint, LeaderHints};
+pub use route::{Reach, Route, RouteError, RouteRequest, Target, decide};

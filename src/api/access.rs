@@ -16,7 +16,7 @@ use ledger_types::VaultRef;
 use ledger_types::access::{AccessScope, Permission, Role};
 use tonic::{Request, Response, Status};
 
-use super::admin::vaults::change_directory;
+use super::admin::metadata_change::change_directory;
 use crate::api::service::{Api, methods};
 use crate::context::NodeContext;
 use crate::error::Failure;

@@ -9,10 +9,12 @@ mod feature_level;
 mod health;
 mod integrity;
 mod leaders;
+pub(crate) mod metadata_change;
 mod namespaces;
 mod organizations;
 pub(super) mod report;
 mod restore;
+mod vault_page;
 mod vault_snapshot;
 pub(crate) mod vaults;
 

@@ -20,7 +20,7 @@ use ledger_types::limits::CLUSTER_NODES_MAX;
 use ledger_types::{NodeId, ShardId, VaultRef};
 use tonic::{Request, Response, Status};
 
-use crate::api::admin::vaults::change_directory;
+use crate::api::admin::metadata_change::change_directory;
 use crate::api::service::{Api, methods};
 use crate::error::Failure;
 use crate::routing::{Call, Owner};

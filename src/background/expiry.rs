@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tracing::{debug, warn};
 
 use crate::cluster::ClusterAccess;
-use crate::limits::admission::{Rate, TokenBucket};
+use crate::limits::token_bucket::{Rate, TokenBucket};
 use crate::shards::propose_to_vault;
 
 /// The client name in transactions that remove expired entities.

@@ -9,6 +9,7 @@ mod joining;
 mod left_behind;
 mod node_book;
 mod remote;
+mod unknown_peers;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -37,8 +38,9 @@ use tracing::{debug, warn};
 use cache::VAULTS_CACHED_MAX;
 pub use cache::{ACCESS_UNKNOWN, MetadataCache};
 use left_behind::{is_attached, left_behind};
-pub use node_book::{MetadataAddressBook, resolve_unknown_peers};
+pub use node_book::MetadataAddressBook;
 use remote::follow_remote;
+pub use unknown_peers::resolve_unknown_peers;
 
 use crate::error::Failure;
 use crate::membership::{

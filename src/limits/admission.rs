@@ -1,14 +1,9 @@
 //! Per-namespace admission control: limits on operations per second, bytes in flight and concurrent historical reads.
 //!
-//! Also provides the underlying primitives: [`TokenBucket`], a rate limiter with a burst, and [`Shares`], a per-holder
-//! quota.
-//!
 //! A request is never rejected after it was proposed. The operations of a forwarded request are not counted again,
 //! because the node that received it from the client has counted them.
 
 use std::collections::HashMap;
-use std::hash::Hash;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -17,6 +12,8 @@ use ledger_types::NamespaceId;
 use parking_lot::Mutex;
 
 use super::past_reads::{HistoricalReadLimiter, HistoricalReadPermit};
+use super::quota::{Share, Shares};
+use super::token_bucket::{Rate, TokenBucket};
 
 /// Maximum bytes of in-flight proposals per namespace. It is half of the node's limit, so that a single namespace
 /// cannot block the others.
@@ -139,121 +136,9 @@ impl Admission {
     }
 }
 
-/// The refill rate and capacity of a token bucket.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Rate {
-    /// Tokens per second; at least 1.
-    pub per_second: u64,
-    /// The bucket holds as many tokens as it gains in this time.
-    pub burst: Duration,
-}
-
-impl Rate {
-    /// How long the bucket takes to gain this many tokens.
-    pub fn time_for(self, tokens: u64) -> Duration {
-        let nanoseconds = u128::from(tokens) * 1_000_000_000 / u128::from(self.per_second.max(1));
-        Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
-    }
-}
-
-/// A token bucket, stored as the time at which it will be full. Costs are durations: see [`Rate::time_for`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TokenBucket {
-    full_at: Instant,
-}
-
-impl TokenBucket {
-    /// A full bucket.
-    pub fn new(now: Instant) -> TokenBucket {
-        TokenBucket { full_at: now }
-    }
-
-    /// Returns true if the bucket is at capacity.
-    pub fn is_full(self, now: Instant) -> bool {
-        self.full_at <= now
-    }
-
-    /// Returns the time until the bucket's debt is repaid.
-    pub fn debt(self, rate: Rate, now: Instant) -> Duration {
-        self.full_at.saturating_duration_since(now).saturating_sub(rate.burst)
-    }
-
-    /// Takes tokens unconditionally, and returns the time until the resulting debt is repaid.
-    pub fn take(&mut self, rate: Rate, cost: Duration, now: Instant) -> Duration {
-        let full_at = self.full_at.max(now);
-        // A cost beyond the clock's range can never be paid.
-        self.full_at = full_at.checked_add(cost).unwrap_or(full_at);
-        self.debt(rate, now)
-    }
-
-    /// Takes tokens if available, or returns how long to wait. A cost above the burst is admitted when the bucket is
-    /// full.
-    pub fn try_take(&mut self, rate: Rate, cost: Duration, now: Instant) -> Result<(), Duration> {
-        let missing = self.full_at.saturating_duration_since(now) + cost.min(rate.burst);
-        let missing = missing.saturating_sub(rate.burst);
-        if missing > Duration::ZERO {
-            return Err(missing);
-        }
-        self.take(rate, cost, now);
-        Ok(())
-    }
-}
-
-type Holdings<K> = Arc<Mutex<HashMap<K, usize>>>;
-
-/// Usage per holder. Cheap to clone; clones share the counts.
-#[derive(Clone, Debug)]
-pub struct Shares<K> {
-    held: Holdings<K>,
-}
-
-impl<K> Default for Shares<K> {
-    fn default() -> Shares<K> {
-        Shares { held: Arc::default() }
-    }
-}
-
-impl<K: Copy + Eq + Hash> Shares<K> {
-    /// Adds to a holder's usage, unless it would then exceed `max`. A holder without usage gets any amount, so that a
-    /// single request above the limit can still proceed, alone.
-    pub fn take(&self, holder: K, amount: usize, max: usize) -> Option<Share<K>> {
-        let mut held = self.held.lock();
-        let has = held.get(&holder).copied().unwrap_or(0);
-        let sum = has.saturating_add(amount);
-        if has > 0 && sum > max {
-            return None;
-        }
-        held.insert(holder, sum);
-        Some(Share { held: self.held.clone(), holder, amount })
-    }
-}
-
-/// Part of a holder's usage, released on drop. The last share removes the holder's entry: requests choose the keys, so
-/// the map would otherwise grow without bound.
-#[derive(Debug)]
-pub struct Share<K: Copy + Eq + Hash> {
-    held: Holdings<K>,
-    holder: K,
-    amount: usize,
-}
-
-impl<K: Copy + Eq + Hash> Drop for Share<K> {
-    fn drop(&mut self) {
-        let mut held = self.held.lock();
-        let Some(has) = held.get_mut(&self.holder) else { return };
-        *has = has.saturating_sub(self.amount);
-        if *has == 0 {
-            held.remove(&self.holder);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const SECOND: Duration = Duration::from_secs(1);
-    const MIB: u64 = 1 << 20;
 
     #[test]
     fn rate_limit_allows_one_second_burst_per_namespace() {
@@ -341,61 +226,5 @@ mod tests {
         let later = now + Duration::from_secs(5);
         admission.admit(NamespaceId(0), 1, later).expect("the bucket is full");
         assert_eq!(admission.buckets.lock().len(), 1);
-    }
-
-    #[test]
-    fn quota_is_per_holder_and_removes_idle_holders() {
-        let shares = Shares::default();
-        let first = shares.take(1, 6, 10).expect("the holder has no usage");
-        let second = shares.take(1, 4, 10).expect("exactly at the limit");
-        assert!(shares.take(1, 1, 10).is_none());
-        let other = shares.take(2, 1, 10).expect("holders are independent");
-        drop(first);
-        assert!(shares.take(1, 6, 10).is_some());
-        drop((second, other));
-        assert!(shares.held.lock().is_empty());
-    }
-
-    #[test]
-    fn quota_admits_oversized_request_when_idle() {
-        let shares = Shares::default();
-        let large = shares.take(1, 100, 10).expect("the holder is idle");
-        assert!(shares.take(1, 1, 10).is_none());
-        drop(large);
-        let _small = shares.take(1, 1, 10).expect("the quota is free again");
-        assert!(shares.take(1, 100, 10).is_none(), "an oversized request needs an idle holder");
-    }
-
-    #[test]
-    fn token_bucket_accumulates_debt() {
-        let (rate, start) = (Rate { per_second: MIB, burst: Duration::ZERO }, Instant::now());
-        let mut bucket = TokenBucket::new(start);
-        assert_eq!(bucket.take(rate, rate.time_for(MIB), start), SECOND);
-        assert_eq!(bucket.take(rate, rate.time_for(MIB / 2), start), SECOND * 3 / 2);
-        assert_eq!(bucket.take(rate, rate.time_for(MIB / 2), start + SECOND), SECOND);
-        assert_eq!(bucket.debt(rate, start + 2 * SECOND), Duration::ZERO);
-    }
-
-    #[test]
-    fn token_bucket_refills_only_up_to_burst() {
-        let burst = SECOND / 10;
-        let (rate, start) = (Rate { per_second: 10 * MIB, burst }, Instant::now());
-        let mut bucket = TokenBucket::new(start);
-        for now in [start, start + 3600 * SECOND] {
-            let waits: Vec<_> = (0..3).map(|_| bucket.take(rate, burst, now)).collect();
-            assert_eq!(waits, [Duration::ZERO, burst, 2 * burst]);
-        }
-    }
-
-    #[test]
-    fn token_bucket_holds_rate_over_one_hour() {
-        let (rate, start) = (Rate { per_second: MIB, burst: SECOND / 10 }, Instant::now());
-        let (mut bucket, mut now, mut passed) = (TokenBucket::new(start), start, 0);
-        while now < start + 3600 * SECOND {
-            now += bucket.take(rate, rate.time_for(100_000), now);
-            passed += 100_000;
-        }
-        let wanted = 3600 * MIB;
-        assert!(passed >= wanted && passed - wanted <= MIB / 10 + 200_000, "{passed} of {wanted}");
     }
 }

@@ -4,6 +4,7 @@
 //! client is no longer trusted.
 
 mod accept;
+mod caller;
 mod connection;
 pub mod descriptors;
 
@@ -17,9 +18,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 pub use accept::Acceptor;
-pub use connection::{
-    Caller, Connection, Handshake, HeldMemory, MemoryLimits, REQUEST_BYTES_MIN, RequestPermit, Side,
-};
+pub use caller::{Caller, HeldMemory, MemoryLimits, REQUEST_BYTES_MIN, RequestPermit, Side};
+pub use connection::{Connection, Handshake};
 
 use crate::metrics::ListenerMetrics;
 

@@ -14,7 +14,7 @@ use tonic::transport::server::TcpConnectInfo;
 use tonic::{Extensions, Status};
 
 use super::connections::network;
-use crate::limits::admission::{Share, Shares};
+use crate::limits::quota::{Share, Shares};
 use crate::metrics::StreamSlotMetrics;
 
 /// The address of a client. All loopback addresses count as one, and so does an IPv6 /64 network, which a single

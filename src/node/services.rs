@@ -44,7 +44,8 @@ use crate::membership::{
     PeerState,
 };
 use crate::metrics::RequestMetrics;
-use crate::shards::block_feed::{BlockFeed, RecentBlocks};
+use crate::shards::block_feed::BlockFeed;
+use crate::shards::recent_blocks::RecentBlocks;
 use crate::signing::SigningServices;
 use crate::signing::changes::Changes;
 use crate::transport::channels::ChannelPool;

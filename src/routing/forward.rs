@@ -19,8 +19,11 @@ use tonic::metadata::{AsciiMetadataValue, KeyAndValueRef, MetadataMap};
 use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_types::StatusExt as _;
 
-use super::call::{Call, FORWARDED, GRPC_TIMEOUT, Place, RemoteNode, ResponseLimit};
+use super::call::{Call, FORWARDED};
+use super::deadline::GRPC_TIMEOUT;
+use super::destination::{Place, RemoteNode};
 use super::permit::CHECKED;
+use super::response_limit::ResponseLimit;
 use crate::context::NodeContext;
 use crate::error::{ANSWER_BYTES, ERROR_DOMAIN, Failure, reported_leader};
 use crate::transport::channels::NodeChannel;

@@ -14,7 +14,9 @@ use ledger_types::{ShardId, VaultRef};
 use prost::Message;
 use tonic::Response;
 
-use super::call::{Call, Owner, Place, RemoteNode, RouteAttempts};
+use super::call::Call;
+use super::destination::{Place, RemoteNode, RouteAttempts};
+use super::ownership::Owner;
 use crate::error::Failure;
 use crate::shards::{await_applied, read_index};
 

@@ -15,7 +15,9 @@ use ledger_types::{ShardId, VaultRef};
 use prost::Message;
 use tonic::{Request, Response};
 
-use super::call::{Call, Owner, Place, RemoteNode, RouteAttempts};
+use super::call::Call;
+use super::destination::{Place, RemoteNode, RouteAttempts};
+use super::ownership::Owner;
 use crate::error::Failure;
 
 /// Maximum routes tried per request. During a leadership change, several nodes in turn may reject it.

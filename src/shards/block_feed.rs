@@ -1,9 +1,9 @@
-//! Notifications of new blocks: per-vault tip watches, and a short list of recent blocks for status displays.
+//! Notifications of new blocks: per-vault tip watches.
 //!
 //! State is kept only for vaults that are being watched, because clients choose the vaults. The apply stage updates
-//! both structures, so updates never read from storage.
+//! the tips, so updates never read from storage.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ledger_shard::{BlockListener, NewBlock};
@@ -115,36 +115,8 @@ impl Drop for TipWatch {
     }
 }
 
-/// Number of recent blocks that are kept.
-const RECENT_BLOCKS_MAX: usize = 32;
-
-/// The newest blocks of all vaults together.
-#[derive(Debug, Default)]
-pub struct RecentBlocks {
-    blocks: Mutex<VecDeque<NewBlock>>,
-}
-
-impl RecentBlocks {
-    /// The blocks, newest first.
-    pub fn newest(&self) -> Vec<NewBlock> {
-        self.blocks.lock().iter().rev().copied().collect()
-    }
-}
-
-impl BlockListener for RecentBlocks {
-    fn blocks(&self, blocks: &[NewBlock]) {
-        let new = &blocks[blocks.len().saturating_sub(RECENT_BLOCKS_MAX)..];
-        let mut known = self.blocks.lock();
-        let excess = (known.len() + new.len()).saturating_sub(RECENT_BLOCKS_MAX);
-        known.drain(..excess);
-        known.extend(new);
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use ledger_types::{Digest, VaultRef};
-
     use super::*;
 
     #[test]
@@ -176,28 +148,5 @@ mod tests {
         assert_eq!(second.borrow_and_update(), 4, "the one that is left goes on");
         drop(second);
         assert_eq!(feed.watched(), 0);
-    }
-
-    #[test]
-    fn recent_blocks_keeps_only_newest() {
-        let block = |height| NewBlock {
-            vault: VaultRef::new(1, 1),
-            height,
-            block_hash: Digest::ZERO,
-            state_root: Digest::ZERO,
-            timestamp_ns: 0,
-            soonest_expiry: None,
-        };
-        let recent = RecentBlocks::default();
-        let heights = || recent.newest().iter().map(|block| block.height).collect::<Vec<u64>>();
-        recent.blocks(&[block(1), block(2)]);
-        assert_eq!(heights(), [2, 1]);
-        recent.blocks(&[]);
-        let many: Vec<NewBlock> = (3..=33).map(block).collect();
-        recent.blocks(&many);
-        assert_eq!(heights(), (2..=33).rev().collect::<Vec<u64>>());
-        let more: Vec<NewBlock> = (34..134).map(block).collect();
-        recent.blocks(&more);
-        assert_eq!(heights(), (102..134).rev().collect::<Vec<u64>>());
     }
 }

@@ -8,9 +8,6 @@ use ledger_types::ClusterId;
 use super::*;
 use crate::script::{changes, vault_entity, vault_named};
 
-mod hints;
-mod routes;
-
 fn delta(base: u64, revision: u64, script: &str) -> Delta {
     Delta { base, revision, changes: changes(script) }
 }

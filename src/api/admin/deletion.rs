@@ -14,7 +14,8 @@ use ledger_shard::{DeleteNamespace, DeleteVault, SystemCommand, SystemResult};
 use ledger_types::{VaultId, VaultRef};
 use tonic::{Request, Response};
 
-use super::vaults::{change_directory, writable_namespace};
+use super::metadata_change::change_directory;
+use super::vaults::writable_namespace;
 use crate::api::service::Api;
 use crate::error::Failure;
 use crate::routing::{Call, Owner};

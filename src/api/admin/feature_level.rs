@@ -13,7 +13,7 @@ use ledger_types::VaultRef;
 use tokio::task::JoinSet;
 use tonic::{Request, Response};
 
-use super::vaults::change_directory;
+use super::metadata_change::change_directory;
 use crate::api::service::Api;
 use crate::cluster::bootstrap::probe::known_level_of;
 use crate::cluster::feature_level::{known, of_cluster};

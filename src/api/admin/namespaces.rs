@@ -14,7 +14,8 @@ use ledger_shard::{CreateNamespace, SystemCommand, SystemResult};
 use ledger_types::{NamespaceId, ShardId, VaultRef};
 use tonic::{Request, Response};
 
-use super::vaults::{change_directory, members};
+use super::metadata_change::change_directory;
+use super::vaults::members;
 use crate::api::reads::page_token::{PageCursor, Query};
 use crate::api::service::Api;
 use crate::context::NodeContext;

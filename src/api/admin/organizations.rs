@@ -20,8 +20,9 @@ use ledger_shard::{
 use ledger_types::{NamespaceId, VaultId, VaultRef};
 use tonic::{Request, Response, Status};
 
+use super::metadata_change::change_directory;
 use super::namespaces::{make_namespace, wire_namespace};
-use super::vaults::{change_directory, retention};
+use super::vaults::retention;
 use crate::api::service::{Api, methods};
 use crate::error::Failure;
 use crate::routing::{Call, Owner};

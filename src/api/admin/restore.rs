@@ -16,7 +16,7 @@ use ledger_shard::{
 use ledger_types::VaultRef;
 use tonic::{Request, Response};
 
-use super::vaults::change_directory;
+use super::metadata_change::change_directory;
 use crate::api::service::Api;
 use crate::error::Failure;
 use crate::routing::{Call, Owner};

@@ -1,7 +1,6 @@
 //! Creates, reads and lists the vaults in the cluster metadata, and creates vaults on their first write.
 //!
-//! Vaults are only created by `_system` commands. A page scans a bounded number of vaults, because the metadata retains
-//! deleted vaults and any client may list them.
+//! Vaults are only created by `_system` commands.
 
 use ledger_proof::BlockHeader;
 use ledger_proof::system_entity::{
@@ -10,20 +9,18 @@ use ledger_proof::system_entity::{
 use ledger_proto::convert::block::wire_header;
 use ledger_proto::convert::{Consistency, ids, reads};
 use ledger_proto::{method, v1};
-use ledger_router::planner::PlanBlocker;
-use ledger_router::{Directory, Reach, VaultLookup};
+use ledger_router::{Reach, VaultLookup};
 use ledger_shard::query::PAGE_ROWS_MAX;
 use ledger_shard::system::Retention;
 use ledger_shard::system::entity::{REPLICATION_FACTOR_KEY, SettingEntity};
-use ledger_shard::{
-    CommandKind, CommandResult, CreateVault, QueryError, SystemCommand, SystemRejection,
-    SystemResult, VaultRow, VaultStatus,
-};
+use ledger_shard::{CreateVault, QueryError, SystemCommand, SystemResult, VaultRow, VaultStatus};
 use ledger_types::limits::PAGE_ITEMS_MAX;
 use ledger_types::{NamespaceId, NodeId, ShardId, VaultId, VaultRef};
 use prost::Message as _;
 use tonic::{Request, Response};
 
+use super::metadata_change::change_directory;
+use super::vault_page::{VaultFilter, VaultPage, vault_page};
 use crate::api::reads::page_token::{PageCursor, Query};
 use crate::api::reads::read::blocking;
 use crate::api::service::Api;
@@ -33,8 +30,6 @@ use crate::routing::{Call, Owner, Place, ReadTarget, fitting_items, query_failur
 
 /// Maximum response size of an unpaginated list.
 pub(crate) const WHOLE_ANSWER_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// Entities read in one step of a list.
-const STEP: usize = 1024;
 
 /// The shard that owns a vault according to the local metadata.
 pub(crate) fn known_shard(context: &NodeContext, vault: VaultRef) -> Result<ShardId, Failure> {
@@ -111,46 +106,6 @@ pub(crate) async fn make_chosen(call: &Call, vault: VaultRef) -> Result<(), Fail
             Err(Failure::not_ready("the creation of the vault is not confirmed"))
         }
         made => made,
-    }
-}
-
-/// Proposes a metadata change locally. If this node is not the leader, the error names the leader.
-pub(crate) async fn change_directory(
-    call: &Call,
-    owner: Owner,
-    command: &SystemCommand,
-) -> Result<SystemResult, Failure> {
-    let body = command.encode().map_err(|error| Failure::field("request", error.to_string()))?;
-    match call.propose(owner, CommandKind::System, &body).await? {
-        CommandResult::System(SystemResult::Refused(refusal)) => Err(refused(refusal)),
-        CommandResult::System(result) => Ok(result),
-        _ => Err(Failure::Internal("unexpected result type for a metadata command")),
-    }
-}
-
-fn refused(refusal: SystemRejection) -> Failure {
-    match refusal {
-        SystemRejection::NamespaceNameTaken { .. } | SystemRejection::NamespaceIdTaken { .. } => {
-            Failure::NamespaceExists(refusal.to_string())
-        }
-        SystemRejection::UnknownNamespace { .. } => Failure::UnknownNamespace,
-        SystemRejection::NamespaceDeleted { .. } => Failure::DeletedNamespace,
-        SystemRejection::UnknownVault { vault } => Failure::UnknownVault(vault),
-        SystemRejection::VaultDeleted { vault } => Failure::DeletedVault(vault),
-        SystemRejection::UnknownShard { .. } => Failure::field("shard_id", refusal.to_string()),
-        SystemRejection::VaultExists { .. } => Failure::field("vault_id", refusal.to_string()),
-        SystemRejection::OtherNamespaceName { .. } => Failure::field("name", refusal.to_string()),
-        SystemRejection::NamespaceNotEmpty { vaults, .. } => Failure::NamespaceNotEmpty { vaults },
-        SystemRejection::LastNode => PlanBlocker::LastNode.into(),
-        SystemRejection::UnknownNode { node } => PlanBlocker::UnknownNode { node }.into(),
-        SystemRejection::NodeRemoved { node } => PlanBlocker::NodeRemoved { node }.into(),
-        SystemRejection::NoGrant
-        | SystemRejection::NoAdmin
-        | SystemRejection::TooManyGrants { .. } => Failure::AccessRefused(refusal.to_string()),
-        SystemRejection::LogEpochTooHigh { .. } => Failure::field("log_epoch", refusal.to_string()),
-        SystemRejection::TooManyChanges { .. } => Failure::field("request", refusal.to_string()),
-        SystemRejection::IdsExhausted => Failure::Internal("all IDs are exhausted"),
-        _ => Failure::not_ready(refusal.to_string()),
     }
 }
 
@@ -452,72 +407,9 @@ async fn genesis(call: &Call, vault: VaultRef) -> Result<Option<v1::BlockHeader>
     }
 }
 
-/// Which vaults a list shows.
-#[derive(Clone, Copy)]
-struct VaultFilter {
-    /// Only those of this namespace.
-    namespace: Option<NamespaceId>,
-    /// Include deleted vaults.
-    with_deleted: bool,
-}
-
-impl VaultFilter {
-    fn shows(self, entity: &VaultEntity) -> bool {
-        let is_shown = match entity.state {
-            VaultState::Creating => false,
-            VaultState::Active => true,
-            VaultState::Deleting | VaultState::Deleted => self.with_deleted,
-        };
-        is_shown && entity.vault.vault != VaultId(0)
-    }
-}
-
-/// Vaults in order.
-#[derive(Debug, Default)]
-struct VaultPage {
-    vaults: Vec<VaultEntity>,
-    /// After which vault the next page begins, if there may be one.
-    next: Option<VaultRef>,
-}
-
-/// Returns up to `items_max` matching vaults after `after`, scanning at most `rows_max`. Returns `None` if the local
-/// metadata has only some of the vaults.
-fn vault_page(
-    directory: &Directory,
-    filter: VaultFilter,
-    mut after: Option<VaultRef>,
-    items_max: usize,
-    rows_max: usize,
-) -> Option<VaultPage> {
-    let (mut page, mut rows_left) = (VaultPage::default(), rows_max);
-    while rows_left > 0 {
-        let asked = STEP.min(rows_left);
-        let step = directory.vaults(after, filter.namespace, asked)?;
-        let is_last = step.len() < asked;
-        rows_left -= step.len();
-        after = step.last().map(|last| last.vault);
-        for entity in step.into_iter().filter(|entity| filter.shows(entity)) {
-            if page.vaults.len() == items_max {
-                page.next = page.vaults.last().map(|last| last.vault);
-                return Some(page);
-            }
-            page.vaults.push(entity);
-        }
-        if is_last {
-            return Some(page);
-        }
-    }
-    page.next = after;
-    Some(page)
-}
-
 #[cfg(test)]
 mod tests {
-    use ledger_proof::system_entity::vault_key;
-    use ledger_router::{EntityChange, VaultScope};
-
     use super::*;
-    use crate::cluster::test_entities::vault_entity;
 
     #[test]
     fn retention_is_parsed_or_rejected() {
@@ -542,67 +434,5 @@ mod tests {
         assert_eq!(chosen(7).unwrap(), Some(VaultId(7)));
         assert!(matches!(chosen(0), Err(Failure::Field { .. })));
         assert!(matches!(chosen(-1), Err(Failure::Field { .. })));
-    }
-
-    #[test]
-    fn metadata_rejections_map_to_matching_failures() {
-        let namespace = NamespaceId(4);
-        let taken = refused(SystemRejection::NamespaceNameTaken { namespace });
-        assert!(matches!(taken, Failure::NamespaceExists(_)));
-        let reason = SystemRejection::NamespaceNameTaken { namespace };
-        assert_eq!(taken.to_string(), format!("namespace conflict: {reason}"));
-        let unknown = refused(SystemRejection::UnknownNamespace { namespace });
-        assert!(matches!(unknown, Failure::UnknownNamespace));
-        let early = refused(SystemRejection::NotBootstrapped);
-        assert!(matches!(early, Failure::NotReady { .. }));
-        let shard = refused(SystemRejection::UnknownShard { shard: ShardId(9) });
-        assert!(matches!(shard, Failure::Field { .. }));
-        let node = NodeId(9);
-        for (refusal, expected) in [
-            (SystemRejection::LastNode, PlanBlocker::LastNode),
-            (SystemRejection::UnknownNode { node }, PlanBlocker::UnknownNode { node }),
-            (SystemRejection::NodeRemoved { node }, PlanBlocker::NodeRemoved { node }),
-        ] {
-            let found = refused(refusal);
-            assert!(matches!(&found, Failure::ChangeRefused(one) if *one == expected), "{found:?}");
-        }
-    }
-
-    /// Vaults 1, 2, … of namespace 1.
-    fn directory(states: &[VaultState]) -> Directory {
-        let entity = |(number, state): (u64, &VaultState)| {
-            let entity = vault_entity(VaultRef::new(1, number), 1, 1);
-            let entity = VaultEntity { state: *state, ..entity };
-            EntityChange { key: vault_key(entity.vault), value: Some(entity.encode()) }
-        };
-        let entities: Vec<EntityChange> = (1..).zip(states).map(entity).collect();
-        let directory = Directory::new(VaultScope::All);
-        assert_eq!(directory.replace(1, &entities), Ok(true));
-        directory
-    }
-
-    /// The vaults of all pages.
-    fn pages(directory: &Directory, items_max: usize, rows_max: usize) -> Vec<Vec<u64>> {
-        let filter = VaultFilter { namespace: None, with_deleted: false };
-        let (mut pages, mut after) = (Vec::new(), None);
-        loop {
-            let page = vault_page(directory, filter, after, items_max, rows_max)
-                .expect("it has all vaults");
-            pages.push(page.vaults.iter().map(|entity| entity.vault.vault.0).collect());
-            match page.next {
-                Some(next) => after = Some(next),
-                None => return pages,
-            }
-        }
-    }
-
-    #[test]
-    fn vault_page_scans_bounded_number_of_rows() {
-        use VaultState::{Active, Deleted};
-        let directory = directory(&[Deleted, Deleted, Deleted, Active, Active, Active, Deleted]);
-        assert_eq!(pages(&directory, 9, 100), [[4, 5, 6]]);
-        assert_eq!(pages(&directory, 2, 100), [vec![4, 5], vec![6]]);
-        assert_eq!(pages(&directory, 3, 100), [[4, 5, 6]], "no empty page at the end");
-        assert_eq!(pages(&directory, 9, 3), [vec![], vec![4, 5, 6], vec![]]);
     }
 }

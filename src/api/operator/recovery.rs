@@ -16,7 +16,7 @@ use tonic::{Request, Response};
 
 use super::cluster_state::name_of;
 use super::nodes;
-use crate::api::admin::vaults::change_directory;
+use crate::api::admin::metadata_change::change_directory;
 use crate::api::service::Api;
 use crate::cluster::quorum_recovery::{LostShard, Survivor, lost_shards, recover_directory};
 use crate::error::Failure;

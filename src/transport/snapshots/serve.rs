@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
 use super::{SnapshotReports, fail_point};
-use crate::limits::admission::{Rate, TokenBucket};
+use crate::limits::token_bucket::{Rate, TokenBucket};
 use crate::membership::{AddressBook, Membership};
 
 /// Maximum number of chunks per stream that are read but not sent yet.

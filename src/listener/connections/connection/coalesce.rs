@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::AsyncWrite;
 
-use super::HeldMemory;
+use crate::listener::connections::HeldMemory;
 
 /// Maximum number of buffered bytes.
 const BUFFER_BYTES_MAX: usize = 32 * 1024;

@@ -1,7 +1,10 @@
 //! Table-driven tests of the routing decision.
 
+use std::num::NonZeroUsize;
+
 use super::*;
-use crate::script::number;
+use crate::directory::{Delta, VaultScope};
+use crate::script::{changes, number, vault_entity, vault_named};
 
 /// Five nodes; shard 1 is on 1 2 3, shard 2 on 3 4 5; one vault in each state.
 const CLUSTER: &str = "node 1 a:1

@@ -1,0 +1,80 @@
+//! Proposes a client's change to the cluster metadata, and maps the rejections of `_system` to request errors.
+//!
+//! A rejection without its own mapping is reported as transient.
+
+use ledger_router::planner::PlanBlocker;
+use ledger_shard::{CommandKind, CommandResult, SystemCommand, SystemRejection, SystemResult};
+
+use crate::error::Failure;
+use crate::routing::{Call, Owner};
+
+/// Proposes a metadata change locally. If this node is not the leader, the error names the leader.
+pub(crate) async fn change_directory(
+    call: &Call,
+    owner: Owner,
+    command: &SystemCommand,
+) -> Result<SystemResult, Failure> {
+    let body = command.encode().map_err(|error| Failure::field("request", error.to_string()))?;
+    match call.propose(owner, CommandKind::System, &body).await? {
+        CommandResult::System(SystemResult::Refused(refusal)) => Err(refused(refusal)),
+        CommandResult::System(result) => Ok(result),
+        _ => Err(Failure::Internal("unexpected result type for a metadata command")),
+    }
+}
+
+fn refused(refusal: SystemRejection) -> Failure {
+    match refusal {
+        SystemRejection::NamespaceNameTaken { .. } | SystemRejection::NamespaceIdTaken { .. } => {
+            Failure::NamespaceExists(refusal.to_string())
+        }
+        SystemRejection::UnknownNamespace { .. } => Failure::UnknownNamespace,
+        SystemRejection::NamespaceDeleted { .. } => Failure::DeletedNamespace,
+        SystemRejection::UnknownVault { vault } => Failure::UnknownVault(vault),
+        SystemRejection::VaultDeleted { vault } => Failure::DeletedVault(vault),
+        SystemRejection::UnknownShard { .. } => Failure::field("shard_id", refusal.to_string()),
+        SystemRejection::VaultExists { .. } => Failure::field("vault_id", refusal.to_string()),
+        SystemRejection::OtherNamespaceName { .. } => Failure::field("name", refusal.to_string()),
+        SystemRejection::NamespaceNotEmpty { vaults, .. } => Failure::NamespaceNotEmpty { vaults },
+        SystemRejection::LastNode => PlanBlocker::LastNode.into(),
+        SystemRejection::UnknownNode { node } => PlanBlocker::UnknownNode { node }.into(),
+        SystemRejection::NodeRemoved { node } => PlanBlocker::NodeRemoved { node }.into(),
+        SystemRejection::NoGrant
+        | SystemRejection::NoAdmin
+        | SystemRejection::TooManyGrants { .. } => Failure::AccessRefused(refusal.to_string()),
+        SystemRejection::LogEpochTooHigh { .. } => Failure::field("log_epoch", refusal.to_string()),
+        SystemRejection::TooManyChanges { .. } => Failure::field("request", refusal.to_string()),
+        SystemRejection::IdsExhausted => Failure::Internal("all IDs are exhausted"),
+        _ => Failure::not_ready(refusal.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ledger_types::{NamespaceId, NodeId, ShardId};
+
+    use super::*;
+
+    #[test]
+    fn metadata_rejections_map_to_matching_failures() {
+        let namespace = NamespaceId(4);
+        let taken = refused(SystemRejection::NamespaceNameTaken { namespace });
+        assert!(matches!(taken, Failure::NamespaceExists(_)));
+        let reason = SystemRejection::NamespaceNameTaken { namespace };
+        assert_eq!(taken.to_string(), format!("namespace conflict: {reason}"));
+        let unknown = refused(SystemRejection::UnknownNamespace { namespace });
+        assert!(matches!(unknown, Failure::UnknownNamespace));
+        let early = refused(SystemRejection::NotBootstrapped);
+        assert!(matches!(early, Failure::NotReady { .. }));
+        let shard = refused(SystemRejection::UnknownShard { shard: ShardId(9) });
+        assert!(matches!(shard, Failure::Field { .. }));
+        let node = NodeId(9);
+        for (refusal, expected) in [
+            (SystemRejection::LastNode, PlanBlocker::LastNode),
+            (SystemRejection::UnknownNode { node }, PlanBlocker::UnknownNode { node }),
+            (SystemRejection::NodeRemoved { node }, PlanBlocker::NodeRemoved { node }),
+        ] {
+            let found = refused(refusal);
+            assert!(matches!(&found, Failure::ChangeRefused(one) if *one == expected), "{found:?}");
+        }
+    }
+}
