@@ -8,10 +8,9 @@ pub mod bundle_link;
 pub mod command_service;
 pub mod commands;
 mod confirmed_entities;
-mod described;
 pub mod directory;
 pub mod feature_level;
-pub mod hand_over;
+mod keyed_tasks;
 mod majority;
 pub mod planner;
 pub mod quorum_recovery;
@@ -19,10 +18,11 @@ pub mod reconciler;
 pub mod redundancy;
 pub mod released_vaults;
 pub mod relocations;
-mod side_tasks;
+mod replica_probe;
 mod signed_metadata;
 #[cfg(test)]
 pub(crate) mod test_entities;
+pub mod vault_move;
 
 pub use access::ClusterAccess;
 pub use confirmed_entities::ConfirmedEntities;

@@ -25,7 +25,7 @@ pub(crate) use status::{of_transport, reported_leader};
 pub const ERROR_DOMAIN: &str = "ledger.v1";
 
 /// The header in which a client sets its maximum response size, in bytes.
-pub(crate) const ANSWER_BYTES: &str = "x-ledger-answer-bytes-max";
+pub(crate) const RESPONSE_BYTES_HEADER: &str = "x-ledger-answer-bytes-max";
 
 /// Why a request failed.
 #[derive(Debug, Error)]
@@ -160,7 +160,7 @@ pub enum Failure {
     #[error("the request was corrupted in transit between nodes (checksum mismatch)")]
     Damaged,
     #[error(
-        "the response exceeds {max} bytes; request less data, or raise the limit with the metadata {ANSWER_BYTES}"
+        "the response exceeds {max} bytes; request less data, or raise the limit with the metadata {RESPONSE_BYTES_HEADER}"
     )]
     ClientLimitExceeded { max: u64 },
     #[error("client_id requires its secret in the metadata {CLIENT_SECRET}")]
@@ -179,7 +179,7 @@ pub enum Failure {
     #[error("{0}")]
     AccessRefused(String),
     #[error("the response exceeds {limit} ({max}); use pagination")]
-    AnswerTooLarge { limit: &'static str, max: u64 },
+    ResponseTooLarge { limit: &'static str, max: u64 },
     /// The deadline expired, and nothing was changed.
     #[error("deadline exceeded before the request was executed")]
     Deadline,

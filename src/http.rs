@@ -25,7 +25,7 @@ use tokio::sync::Semaphore;
 use crate::api::Api;
 use crate::context::{Check, LIVENESS_PROBE_INTERVAL, NodeSlot};
 use crate::lifecycle::tasks::keep_running;
-use crate::limits::latest::Latest;
+use crate::limits::single_flight::SingleFlight;
 use crate::listener::connections::{Acceptor, Caller, Side};
 use crate::metrics::RequestMetrics;
 
@@ -41,7 +41,7 @@ struct HttpState {
     api: Api,
     metrics: Arc<RequestMetrics>,
     log_requests: Arc<Semaphore>,
-    scrapes: Latest<Bytes>,
+    scrapes: SingleFlight<Bytes>,
 }
 
 /// Serves the HTTP endpoints of a node until `shutdown` completes.
@@ -62,7 +62,7 @@ pub async fn serve(
 
 fn router(api: Api, metrics: Arc<RequestMetrics>) -> Router {
     let log_requests = Arc::new(Semaphore::new(log_files::LOG_REQUESTS_MAX));
-    let (slot, scrapes) = (api.slot().clone(), Latest::new(Duration::ZERO));
+    let (slot, scrapes) = (api.slot().clone(), SingleFlight::new(Duration::ZERO));
     Router::new()
         .route("/metrics", get(scrape))
         .route("/livez", get(live))
@@ -101,7 +101,7 @@ async fn mark(
 /// Restricts the listener to probes and metrics while authorization is enabled, because it does not authenticate
 /// clients.
 async fn hide(State(api): State<Api>, request: Request, next: Next) -> Response {
-    if !api.is_open() && !PUBLIC_PATHS.contains(&request.uri().path()) {
+    if !api.is_authorization_disabled() && !PUBLIC_PATHS.contains(&request.uri().path()) {
         let reason =
             "authorization is enabled, and the HTTP listener does not authenticate clients\n";
         return (StatusCode::FORBIDDEN, [(header::CONTENT_TYPE, PLAIN_TYPE)], reason)
@@ -183,9 +183,9 @@ mod tests {
         let request =
             format!("{method} {path} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     #[tokio::test]
@@ -237,19 +237,19 @@ mod tests {
         // Every file that the page references is embedded in the binary.
         let named = page.split(['"', '\'']).filter(|name| name.starts_with("page/"));
         for file in named.chain(["page/proof.mjs", "page/verifier.mjs"]) {
-            let answer = get_text(address, &format!("/{file}")).await;
-            assert!(answer.starts_with("HTTP/1.1 200"), "{file}: {answer}");
+            let response = get_text(address, &format!("/{file}")).await;
+            assert!(response.starts_with("HTTP/1.1 200"), "{file}: {response}");
             assert!(
-                !answer.contains("://") || file.ends_with(".svg"),
+                !response.contains("://") || file.ends_with(".svg"),
                 "{file} references an external URL"
             );
         }
         let cluster = get_text(address, "/page/cluster").await;
         assert!(cluster.contains("no node belongs to a cluster yet"), "{cluster}");
         for path in ["/page/vaults", "/page/blocks", "/page/trust", "/page/proof/1/1"] {
-            let answer = get_text(address, path).await;
-            assert!(answer.starts_with("HTTP/1.1 503"), "{path}: {answer}");
-            assert!(answer.ends_with("it has not joined a cluster yet\n"), "{path}: {answer}");
+            let response = get_text(address, path).await;
+            assert!(response.starts_with("HTTP/1.1 503"), "{path}: {response}");
+            assert!(response.ends_with("it has not joined a cluster yet\n"), "{path}: {response}");
             assert!(ask(address, "POST", path).await.starts_with("HTTP/1.1 405"), "{path}");
         }
         assert!(get_text(address, "/page/proof/1/x").await.starts_with("HTTP/1.1 400"));
@@ -259,16 +259,16 @@ mod tests {
     async fn assert_logs_are_refused(address: std::net::SocketAddr) {
         let log = "/log/ns/0/vault/0/0";
         for file in ["checkpoint", "tile/0/000", "tile/entries/000.p/7"] {
-            let answer = get_text(address, &format!("{log}/{file}")).await;
-            assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
-            assert!(answer.contains("\r\nretry-after: 1\r\n"), "{answer}");
-            assert!(answer.ends_with("it has not joined a cluster yet\n"), "{answer}");
+            let response = get_text(address, &format!("{log}/{file}")).await;
+            assert!(response.starts_with("HTTP/1.1 503"), "{response}");
+            assert!(response.contains("\r\nretry-after: 1\r\n"), "{response}");
+            assert!(response.ends_with("it has not joined a cluster yet\n"), "{response}");
             let head = ask(address, "HEAD", &format!("{log}/{file}")).await;
             assert!(head.starts_with("HTTP/1.1 503") && head.ends_with("\r\n\r\n"), "{head}");
             for method in ["POST", "PUT", "DELETE", "PATCH"] {
-                let answer = ask(address, method, &format!("{log}/{file}")).await;
-                assert!(answer.starts_with("HTTP/1.1 405"), "{method}: {answer}");
-                assert!(answer.contains("\r\nallow: GET,HEAD\r\n"), "{method}: {answer}");
+                let response = ask(address, method, &format!("{log}/{file}")).await;
+                assert!(response.starts_with("HTTP/1.1 405"), "{method}: {response}");
+                assert!(response.contains("\r\nallow: GET,HEAD\r\n"), "{method}: {response}");
             }
         }
         for (file, reason) in [
@@ -278,14 +278,14 @@ mod tests {
             ("tile/0/000/../001", "tile index must be below 2^64"),
             ("checkpoint/", "log file must be checkpoint, "),
         ] {
-            let answer = get_text(address, &format!("{log}/{file}")).await;
-            assert!(answer.starts_with("HTTP/1.1 400"), "{file}: {answer}");
-            assert!(answer.contains(reason), "{file}: {answer}");
+            let response = get_text(address, &format!("{log}/{file}")).await;
+            assert!(response.starts_with("HTTP/1.1 400"), "{file}: {response}");
+            assert!(response.contains(reason), "{file}: {response}");
         }
-        let answer = get_text(address, "/log/other").await;
+        let response = get_text(address, "/log/other").await;
         assert!(
-            answer.starts_with("HTTP/1.1 400") && answer.contains("log path must start with"),
-            "{answer}"
+            response.starts_with("HTTP/1.1 400") && response.contains("log path must start with"),
+            "{response}"
         );
     }
 

@@ -3,7 +3,7 @@
 //! These types only do the accounting. Callers decide what is limited and how a rejection is reported.
 
 pub mod admission;
-pub mod latest;
-pub mod past_reads;
+pub mod historical_reads;
 pub mod quota;
+pub mod single_flight;
 pub mod token_bucket;

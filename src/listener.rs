@@ -2,10 +2,10 @@
 //!
 //! They cover both listeners and are independent of the semantics of any method.
 
-pub mod answer_channel;
 pub mod bodies;
 pub mod certificates;
 pub mod connections;
-pub mod places;
-pub mod unread;
+pub mod read_timeout;
+pub mod response_channel;
+pub mod stream_permits;
 pub mod window;

@@ -17,8 +17,8 @@ pub use metrics::{PeerMetrics, PeerMetricsReading};
 pub use peer_registry::PeerRegistry;
 pub use record::{NodeRows, StateError};
 pub use services::{
-    AddressBook, DirectoryStream, FRAME_MESSAGES_MAX, FrameSink, GenesisAddressBook, JoinRejection,
-    JoiningNode, MESSAGE_BYTES_MAX, Membership, MetadataService, PROTOCOL_VERSION,
+    DirectoryStream, FRAME_MESSAGES_MAX, FrameSink, GenesisResolver, JoinRejection, JoiningNode,
+    MESSAGE_BYTES_MAX, Membership, MetadataService, PROTOCOL_VERSION, PeerResolver,
 };
 pub use state::{LocalNode, NodeIdentity, NodeMembership, PeerServices, PeerState};
 pub(crate) use state::{gone_after, is_majority, still_alive_timeout, wire_founder};

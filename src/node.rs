@@ -94,7 +94,7 @@ pub fn host_name() -> String {
 pub fn run(config: Config) -> Result<(), NodeError> {
     loop {
         match run_store(config.clone()) {
-            Err(NodeError::Retired) => retired::begin_anew(&config.data_dir)?,
+            Err(NodeError::Retired) => retired::reset_store(&config.data_dir)?,
             ended => return ended,
         }
     }
@@ -151,7 +151,7 @@ async fn serve(
     // Both listeners share one instance, so that the node has only one signing path.
     let api = Api::new(slot.clone(), peers.clone(), &metrics)
         .with_settings(&config.written)
-        .with_access(clients::was_closed(&store)?.unwrap_or_default());
+        .with_access(clients::was_authorization_enabled(&store)?.unwrap_or_default());
     let (grpc, connections) = accept_clients(grpc, &config, &metrics)?;
     let web = accept_http(web, descriptors, &metrics);
     let mut http =

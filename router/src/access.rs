@@ -47,14 +47,14 @@ impl Identity {
 /// All grants of a cluster.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct AccessTable {
-    is_closed: bool,
+    is_enforced: bool,
     grants: BTreeMap<String, GrantEntity>,
 }
 
 impl AccessTable {
     /// True if authorization is enabled. Otherwise every request is allowed.
-    pub fn is_closed(&self) -> bool {
-        self.is_closed
+    pub fn is_enforced(&self) -> bool {
+        self.is_enforced
     }
 
     /// All grants, grouped by identity.
@@ -77,7 +77,7 @@ impl AccessTable {
         scope: AccessScope,
         now_s: u64,
     ) -> bool {
-        let is_free = !self.is_closed || permission == Permission::Anyone;
+        let is_free = !self.is_enforced || permission == Permission::Anyone;
         is_free || self.grants_permit(identity, permission, scope, now_s)
     }
 
@@ -125,7 +125,7 @@ impl AccessTable {
         earlier: &AccessTable,
         earlier_s: u64,
     ) -> bool {
-        if !self.is_closed || identity.is_local() {
+        if !self.is_enforced || identity.is_local() {
             return false;
         }
         let stays = |had: &GrantEntity| {
@@ -133,7 +133,7 @@ impl AccessTable {
                 .any(|now| now.is_valid(now_s) && (now.scope, now.role) == (had.scope, had.role))
         };
         let mut had = earlier.grants_of(identity).filter(|grant| grant.is_valid(earlier_s));
-        !earlier.is_closed || !had.all(stays)
+        !earlier.is_enforced || !had.all(stays)
     }
 
     /// The earliest future expiry of a grant, in Unix seconds.
@@ -141,8 +141,8 @@ impl AccessTable {
         self.grants().map(|grant| grant.expires_at_s).filter(|end_s| *end_s > now_s).min()
     }
 
-    pub(crate) fn set_closed(&mut self, is_closed: bool) {
-        self.is_closed = is_closed;
+    pub(crate) fn set_enforced(&mut self, is_enforced: bool) {
+        self.is_enforced = is_enforced;
     }
 
     pub(crate) fn set_grant(&mut self, key: String, grant: Option<GrantEntity>) {
@@ -179,7 +179,7 @@ mod tests {
     const NOW_S: u64 = 1_000;
 
     fn table(grants: &[(&str, Role, AccessScope, u64)]) -> AccessTable {
-        let mut table = AccessTable { is_closed: true, grants: BTreeMap::new() };
+        let mut table = AccessTable { is_enforced: true, grants: BTreeMap::new() };
         for &(identity, role, scope, expires_at_s) in grants {
             let (identity, granted_by) = (identity.to_owned(), "local".to_owned());
             let grant = GrantEntity { identity, scope, role, expires_at_s, granted_by };

@@ -56,7 +56,7 @@ pub struct Directory {
     tables: RwLock<Tables>,
     vaults: Mutex<VaultTable>,
     /// True if authorization is enabled, according to the latest known state.
-    is_closed: AtomicBool,
+    is_authorization_enabled: AtomicBool,
     /// False while authorization may have been enabled during this node's downtime.
     is_settled: AtomicBool,
     created: Instant,
@@ -71,7 +71,7 @@ struct Tables {
     namespaces: BTreeMap<NamespaceId, Arc<NamespaceEntity>>,
     namespace_names: BTreeMap<String, NamespaceId>,
     pending: BTreeSet<VaultRef>,
-    hand_overs: BTreeMap<ShardId, Vec<u8>>,
+    vault_moves: BTreeMap<ShardId, Vec<u8>>,
     shard_vaults: BTreeMap<ShardId, Vec<u8>>,
     recoveries: BTreeMap<ShardId, RecoveryEntity>,
     bundles: BTreeMap<u64, Arc<TrustBundle>>,
@@ -85,7 +85,7 @@ impl Directory {
         Directory {
             tables: RwLock::new(Tables::default()),
             vaults: Mutex::new(VaultTable::new(vaults)),
-            is_closed: AtomicBool::new(false),
+            is_authorization_enabled: AtomicBool::new(false),
             is_settled: AtomicBool::new(true),
             created: Instant::now(),
         }
@@ -102,8 +102,8 @@ impl Directory {
     }
 
     /// Treats authorization as enabled until metadata is loaded.
-    pub fn expect_closed(&self) {
-        self.is_closed.store(true, Ordering::Relaxed);
+    pub fn assume_authorization_enabled(&self) {
+        self.is_authorization_enabled.store(true, Ordering::Relaxed);
     }
 
     /// Marks the cache as possibly stale after a restart. Authorization counts as enabled until
@@ -124,9 +124,9 @@ impl Directory {
     }
 
     /// True if authorization is disabled. Lock-free, because every request calls it.
-    pub fn is_open(&self) -> bool {
+    pub fn is_authorization_disabled(&self) -> bool {
         // The order matters: the acquire load makes the mode that was stored before `settle` visible.
-        self.is_settled() && !self.is_closed.load(Ordering::Relaxed)
+        self.is_settled() && !self.is_authorization_enabled.load(Ordering::Relaxed)
     }
 
     /// The access control table; `None` until metadata is loaded.
@@ -264,13 +264,13 @@ impl Directory {
     }
 
     /// The encoded record of the vault move out of this shard, if one is in progress.
-    pub fn hand_over(&self, shard: ShardId) -> Option<Vec<u8>> {
-        self.tables.read().hand_overs.get(&shard).cloned()
+    pub fn vault_move(&self, shard: ShardId) -> Option<Vec<u8>> {
+        self.tables.read().vault_moves.get(&shard).cloned()
     }
 
     /// The encoded records of all vault moves in progress.
-    pub fn hand_overs(&self) -> Vec<Vec<u8>> {
-        self.tables.read().hand_overs.values().cloned().collect()
+    pub fn vault_moves(&self) -> Vec<Vec<u8>> {
+        self.tables.read().vault_moves.values().cloned().collect()
     }
 
     /// The encoded entity that holds the shard's vault count.

@@ -22,6 +22,7 @@ use ledger_types::{NodeId, ShardId};
 use crate::placement::Voter;
 
 mod balance;
+mod blocker;
 mod departures;
 mod draft;
 mod dry_run;
@@ -30,17 +31,16 @@ mod layout;
 mod leaders;
 mod neighbors;
 mod receivers;
-mod refusal;
 mod repair;
 mod reports;
 mod splits;
 #[cfg(test)]
 mod tests;
 
+pub use blocker::PlanBlocker;
 pub use departures::Departures;
 pub use dry_run::{DryRun, PlanRequest, dry_run};
 pub use neighbors::check_nodes;
-pub use refusal::PlanBlocker;
 pub use reports::{
     ArrivingReplica, BUSIEST_VAULTS_MAX, NodeReport, REPORT_INTERVAL, REPORT_TIMEOUT, ReportTable,
     ShardLoad, StuckReplica,

@@ -46,7 +46,7 @@ impl Api {
         let access = call.context.directory.access()?;
         Ok(Response::new(v1::GetCallerResponse {
             identity: identity.name().to_owned(),
-            is_closed: access.is_closed(),
+            is_closed: access.is_enforced(),
             grants: access.grants_of(&identity).map(wire_grant).collect(),
         }))
     }
@@ -58,7 +58,7 @@ impl Api {
         let (call, _) = Call::begin(&self.slot, request)?;
         let access = call.context.directory.access()?;
         let grants = access.grants().map(wire_grant).collect();
-        Ok(Response::new(v1::ListGrantsResponse { grants, is_closed: access.is_closed() }))
+        Ok(Response::new(v1::ListGrantsResponse { grants, is_closed: access.is_enforced() }))
     }
 
     pub(crate) async fn set_grant(
@@ -101,7 +101,7 @@ impl Api {
         let identity = sender(&request);
         let (call, message) = Call::begin(&self.slot, request)?;
         let is_closed = message.is_closed;
-        if is_closed && self.peers.local().credentials.is_open() {
+        if is_closed && self.peers.local().credentials.lacks_join_secret() {
             let problem = "without a join secret, any node can join the cluster and read its data; set LEDGER_JOIN_SECRET_FILE first";
             return Err(Failure::AccessRefused(problem.to_owned()));
         }

@@ -48,7 +48,8 @@ impl Api {
             namespace_in_flight_bytes_max: NAMESPACE_IN_FLIGHT_BYTES_MAX as u64,
             watches_per_client_max: self.client_max(WATCHES_PER_NODE_MAX) as u64,
             data_streams_per_client_max: self.client_max(DATA_STREAMS_PER_NODE_MAX) as u64,
-            past_reads_per_namespace_max: admission.map_or(0, |it| it.past_reads_max() as u64),
+            past_reads_per_namespace_max: admission
+                .map_or(0, |it| it.historical_reads_max() as u64),
             request_memory_bytes_max: config.map_or(0, |it| it.request_memory_bytes),
             connections_max: config.map_or(0, |it| it.connections_max as u64),
             connections_per_address_max: config

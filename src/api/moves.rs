@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 use super::reads::read::blocking;
 use super::service::Api;
 use crate::cluster::commands::propose_system;
-use crate::cluster::hand_over::{self, MoveError, MoveOutcome};
+use crate::cluster::vault_move::{self, MoveError, MoveOutcome};
 use crate::error::Failure;
 use crate::routing::Call;
 
@@ -158,12 +158,12 @@ impl Wanted {
     /// Executes the request on the leader of `_system`.
     async fn execute(&self, call: &Call) -> Result<v1::MoveVaultsResponse, Failure> {
         let located = self.locate(call)?;
-        if let Some(answer) = relocation::follow(call, self, &located).await? {
-            return Ok(answer);
+        if let Some(response) = relocation::follow(call, self, &located).await? {
+            return Ok(response);
         }
         let Located { source, vaults, first_epoch } = located;
         let Some(source) = source else {
-            return Ok(answer(self.shard, first_epoch, Duration::ZERO, String::new()));
+            return Ok(move_response(self.shard, first_epoch, Duration::ZERO, String::new()));
         };
         if relocation::is_needed(call, source, self.shard) {
             return relocation::begin(call, self, source, vaults, first_epoch).await;
@@ -172,10 +172,10 @@ impl Wanted {
         let begin = BeginHandOver { source, target, vaults };
         let time_max = call.deadline.check()?.min(MOVE_TIMEOUT);
         let moved = match self.dry_run {
-            true => hand_over::rehearse(access, &begin, self.pause_max)
+            true => vault_move::rehearse(access, &begin, self.pause_max)
                 .await
                 .map(|duration| MoveOutcome { owner: source, owner_epoch: first_epoch, duration }),
-            false => hand_over::hand_over(access, begin, self.pause_max, time_max).await,
+            false => vault_move::move_vaults(access, begin, self.pause_max, time_max).await,
         };
         match moved {
             Ok(MoveOutcome { owner, owner_epoch, duration }) => {
@@ -186,7 +186,7 @@ impl Wanted {
                             .to_owned()
                     }
                 };
-                Ok(answer(owner, owner_epoch, duration, obstacle))
+                Ok(move_response(owner, owner_epoch, duration, obstacle))
             }
             Err(error) => refused(call, error, source, first_epoch),
         }
@@ -205,13 +205,13 @@ fn refused(
         MoveError::Directory(refusal) => Err(call.refused(ShardId::SYSTEM, refusal)),
         MoveError::Read(error) => Err(Failure::Store(error.to_string())),
         MoveError::Refused(refusal) => {
-            Ok(answer(owner, owner_epoch, Duration::ZERO, describe_rejection(refusal)?))
+            Ok(move_response(owner, owner_epoch, Duration::ZERO, describe_rejection(refusal)?))
         }
-        error => Ok(answer(owner, owner_epoch, Duration::ZERO, error.to_string())),
+        error => Ok(move_response(owner, owner_epoch, Duration::ZERO, error.to_string())),
     }
 }
 
-fn answer(
+fn move_response(
     shard: ShardId,
     owner_epoch: OwnerEpoch,
     duration: Duration,

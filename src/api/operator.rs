@@ -94,7 +94,7 @@ impl Api {
     ) -> Result<Response<v1::ListShardsResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
         let local =
-            async |_| Ok(v1::ListShardsResponse { shards: shards_here(&call, |_| true).await? });
+            async |_| Ok(v1::ListShardsResponse { shards: shards_locally(&call, |_| true).await? });
         call.serve(method::LIST_SHARDS, VaultRef::SYSTEM, message, local).await
     }
 
@@ -107,7 +107,7 @@ impl Api {
             let problem = format!("count must be from 1 to {SHARDS_PER_COMMAND_MAX}");
             return Err(Failure::field("count", problem));
         }
-        let local = |owner| add_here(&call, owner, message.count);
+        let local = |owner| add_locally(&call, owner, message.count);
         call.serve(method::ADD_SHARDS, VaultRef::SYSTEM, message, local).await
     }
 
@@ -172,7 +172,7 @@ impl NodeChange {
     }
 }
 
-async fn shards_here(
+async fn shards_locally(
     call: &Call,
     is_meant: impl Fn(ShardId) -> bool,
 ) -> Result<Vec<v1::OperatedShard>, Failure> {
@@ -182,7 +182,11 @@ async fn shards_here(
     Ok(shards.map(|shard| wire_shard(&snapshot, &led, context, shard)).collect())
 }
 
-async fn add_here(call: &Call, owner: Owner, count: u32) -> Result<v1::AddShardsResponse, Failure> {
+async fn add_locally(
+    call: &Call,
+    owner: Owner,
+    count: u32,
+) -> Result<v1::AddShardsResponse, Failure> {
     let snapshot = snapshot(call).await?;
     let existing = snapshot.shards.iter().filter(|shard| shard.id != ShardId::SYSTEM).count();
     let wanted = existing + count as usize;
@@ -196,7 +200,7 @@ async fn add_here(call: &Call, owner: Owner, count: u32) -> Result<v1::AddShards
     let command = SystemCommand::CreateShards(CreateShards { count, replication_factor });
     match change_directory(call, owner, &command).await? {
         SystemResult::ShardsReady { created, .. } => {
-            let shards = shards_here(call, |shard| created.contains(&shard)).await?;
+            let shards = shards_locally(call, |shard| created.contains(&shard)).await?;
             Ok(v1::AddShardsResponse { shards })
         }
         _ => Err(Failure::Internal("unexpected result type for creating shards")),

@@ -55,8 +55,8 @@ use crate::context::{NodeContext, NodeSlot};
 use crate::error::{Failure, of_transport};
 use crate::listener::bodies::{Arrival, MeteredResponseBody, RequestBody};
 use crate::listener::connections::{Acceptor, Caller, RequestPermit, Side};
-use crate::listener::places::ClientAddress;
-use crate::listener::unread::{ReadTimeoutBody, StreamLimits};
+use crate::listener::read_timeout::{ReadTimeoutBody, StreamLimits};
+use crate::listener::stream_permits::ClientAddress;
 use crate::metrics::RequestMetrics;
 use crate::routing::permit::Permit;
 use crate::routing::{GRPC_TIMEOUT, forwarder, is_past, member, parse_timeout};
@@ -227,7 +227,7 @@ impl ServiceRouter {
         }
     }
 
-    fn dispatch(&mut self, request: http::Request<Body>) -> Answer {
+    fn dispatch(&mut self, request: http::Request<Body>) -> ResponseFuture {
         let path = request.uri().path();
         if path.starts_with("/ledger.v1.WriteService/") {
             self.write.call(request)
@@ -259,13 +259,13 @@ where
 {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Answer {
+    fn call(&mut self, request: http::Request<Body>) -> ResponseFuture {
         match self.slot.node.get() {
             Some(node) => Box::pin((self.of_node)(node).call(request)),
             None => refuse(Failure::no_cluster()),
@@ -273,9 +273,9 @@ where
     }
 }
 
-type Answer = BoxFuture<http::Response<Body>, Infallible>;
+type ResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 
-fn refuse(failure: Failure) -> Answer {
+fn refuse(failure: Failure) -> ResponseFuture {
     Box::pin(std::future::ready(Ok(Status::from(failure).into_http())))
 }
 
@@ -292,25 +292,27 @@ impl Service<http::Request<Body>> for ServiceRouter {
         let started = Instant::now();
         let RequestMetrics { durations, other_durations, .. } = &*self.metrics;
         let duration = durations.get(request.uri().path()).unwrap_or(other_durations).clone();
-        let (answer, admitted) = match self.admit(&mut request) {
+        let (response, admitted) = match self.admit(&mut request) {
             Ok(admitted) => (self.dispatch(request), Some(admitted)),
             Err(failure) => (refuse(failure), None),
         };
-        MeasuredRequest { answer, admitted, message_bytes: 0, started, duration }
+        MeasuredRequest { response, admitted, message_bytes: 0, started, duration }
     }
 }
 
 impl Api {
     /// Returns true if authorization is disabled.
-    pub(crate) fn is_open(&self) -> bool {
-        self.slot.node.get().map_or(!self.was_closed, |context| context.directory.copy.is_open())
+    pub(crate) fn is_authorization_disabled(&self) -> bool {
+        self.slot.node.get().map_or(!self.was_authorization_enabled, |context| {
+            context.directory.copy.is_authorization_disabled()
+        })
     }
 
     /// Returns the access table. Errors if it is not known yet and authorization was last known to be enabled.
     fn access(&self) -> Result<Arc<AccessTable>, Failure> {
         match self.slot.node.get() {
             Some(context) => context.directory.access(),
-            None if self.was_closed => Err(Failure::not_ready(ACCESS_UNKNOWN)),
+            None if self.was_authorization_enabled => Err(Failure::not_ready(ACCESS_UNKNOWN)),
             None => Ok(Arc::default()),
         }
     }
@@ -337,18 +339,18 @@ impl ServiceRouter {
         let arrival = arrival(path, rpc, timeout);
         self.check_metadata(request.headers(), &caller)?;
         let stream = self.stream(path, rpc, &caller)?;
-        let place = caller.begin(side).ok_or_else(|| caller.no_memory(side))?;
+        let slot = caller.begin(side).ok_or_else(|| caller.no_memory(side))?;
         if let Some(permit) = self.permit(path, rpc, request.headers(), &caller)? {
             request.extensions_mut().insert(permit);
         }
         request.extensions_mut().insert(caller.connect_info());
-        let body = RequestBody::new(std::mem::take(request.body_mut()), &place, arrival);
+        let body = RequestBody::new(std::mem::take(request.body_mut()), &slot, arrival);
         let (name, value) = HAS_CHECKSUMS;
         *request.body_mut() = match request.headers().get(name) {
             Some(has) if has == value => Body::new(body.with_checksums()),
             _ => Body::new(body),
         };
-        Ok(Admitted { place, stream })
+        Ok(Admitted { slot, stream })
     }
 
     /// Checks whether the sender may call the method. Nodes authenticate themselves and have already authorized the
@@ -367,7 +369,10 @@ impl ServiceRouter {
         }
         // These methods act on behalf of a member, so they require its token even with authorization disabled.
         let is_members_only = path.starts_with(INTERNAL_PATHS) && !path.starts_with(METADATA_PATHS);
-        if is_node || is_proof_in_message || self.api.is_open() && !is_members_only {
+        if is_node
+            || is_proof_in_message
+            || self.api.is_authorization_disabled() && !is_members_only
+        {
             return Ok(None);
         }
         let Some(rpc) = rpc else { return Ok(None) };
@@ -399,7 +404,7 @@ impl ServiceRouter {
     fn is_from_node(&self, path: &str, headers: &http::HeaderMap) -> bool {
         if headers.contains_key(FORWARDED_BY) {
             let is_forwarded = self.is_forwarded(headers);
-            if !is_forwarded || self.api.is_open() {
+            if !is_forwarded || self.api.is_authorization_disabled() {
                 return is_forwarded;
             }
         }
@@ -444,7 +449,7 @@ impl ServiceRouter {
         }
         // The other streams take their permits in their handlers.
         let client = ClientAddress::from(caller.address().ip());
-        let place = is_reflection
+        let slot = is_reflection
             .then(|| self.api.acquire_data_permit(DataStream::Bulk, Some(client)))
             .transpose()?;
         let ending = match path {
@@ -453,7 +458,7 @@ impl ServiceRouter {
             _ => Failure::UnreadStream,
         };
         let (time_max, ended) = (idle_time(), self.metrics.idle_streams.clone());
-        Ok(Some(StreamLimits { place, ending, time_max, ended }))
+        Ok(Some(StreamLimits { permit: slot, ending, time_max, ended }))
     }
 }
 
@@ -475,26 +480,26 @@ fn arrival_time(timeout: Option<Duration>) -> Duration {
 
 /// The resources that an admitted request holds.
 struct Admitted {
-    place: RequestPermit,
+    slot: RequestPermit,
     /// Set for a streaming response.
     stream: Option<StreamLimits>,
 }
 
 impl Admitted {
     /// Wraps a response so that its memory is accounted for until it is sent.
-    fn answer(mut self, answer: Body) -> Body {
-        self.place.set_message_bytes(0);
-        let answer = MeteredResponseBody::new(answer, self.place);
+    fn wrap_body(mut self, response: Body) -> Body {
+        self.slot.set_message_bytes(0);
+        let response = MeteredResponseBody::new(response, self.slot);
         match self.stream {
-            Some(parts) => Body::new(ReadTimeoutBody::new(answer, parts)),
-            None => Body::new(answer),
+            Some(parts) => Body::new(ReadTimeoutBody::new(response, parts)),
+            None => Body::new(response),
         }
     }
 }
 
 /// A request in progress, with its start time.
 struct MeasuredRequest {
-    answer: Answer,
+    response: ResponseFuture,
     /// `None` if the request was rejected before it reached a service.
     admitted: Option<Admitted>,
     /// Memory of its decoded message, in bytes.
@@ -508,20 +513,20 @@ impl Future for MeasuredRequest {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let before = decoded_bytes();
-        let polled = self.answer.as_mut().poll(context);
+        let polled = self.response.as_mut().poll(context);
         let decoded = decoded_bytes().wrapping_sub(before);
         if polled.is_pending() && decoded > 0 {
             self.message_bytes += decoded;
             let bytes = self.message_bytes;
             if let Some(admitted) = &mut self.admitted {
-                admitted.place.set_message_bytes(bytes);
+                admitted.slot.set_message_bytes(bytes);
             }
         }
         let Ok(response) = ready!(polled);
         self.duration.observe(self.started.elapsed().as_secs_f64());
         let response = with_reason(response);
         Poll::Ready(Ok(match self.admitted.take() {
-            Some(admitted) => response.map(|body| admitted.answer(body)),
+            Some(admitted) => response.map(|body| admitted.wrap_body(body)),
             None => response,
         }))
     }

@@ -14,8 +14,8 @@ use super::reads::page_token::PageTokens;
 use crate::config::RawConfig;
 use crate::context::{NodeContext, NodeSlot};
 use crate::error::Failure;
-use crate::limits::latest::Latest;
-use crate::listener::places::{ClientAddress, Places, StreamLimit, StreamPermit};
+use crate::limits::single_flight::SingleFlight;
+use crate::listener::stream_permits::{ClientAddress, StreamLimit, StreamPermit, StreamPermitPool};
 use crate::membership::PeerState;
 use crate::metrics::RequestMetrics;
 use crate::routing::Call;
@@ -24,7 +24,7 @@ use crate::routing::Call;
 /// [`Failure`] on error. Items after the method table are copied into the implementation unchanged.
 macro_rules! methods {
     (
-        $service:ident { $($method:ident($request:ty) -> $answer:ty;)+ }
+        $service:ident { $($method:ident($request:ty) -> $response:ty;)+ }
         $($other:tt)*
     ) => {
         #[tonic::async_trait]
@@ -32,11 +32,11 @@ macro_rules! methods {
             $(async fn $method(
                 &self,
                 request: Request<$request>,
-            ) -> Result<Response<$answer>, Status> {
+            ) -> Result<Response<$response>, Status> {
                 // The type annotation makes a missing handler a compile error; otherwise the method would call itself.
-                let answer: Result<Response<$answer>, $crate::error::Failure> =
+                let response: Result<Response<$response>, $crate::error::Failure> =
                     self.$method(request).await;
-                Ok(answer?)
+                Ok(response?)
             })+
 
             $($other)*
@@ -69,27 +69,28 @@ pub struct Api {
     /// Initialized once the node belongs to a cluster.
     tokens: Arc<OnceLock<PageTokens>>,
     pub(super) queues: Arc<Queues>,
-    pub(super) watches: Places,
+    pub(super) watches: StreamPermitPool,
     /// Imports, exports and server reflection.
-    bulk_streams: Places,
+    bulk_streams: StreamPermitPool,
     /// A separate pool: busy clients open write streams automatically, and must not lock out imports and exports.
-    write_streams: Places,
+    write_streams: StreamPermitPool,
     pub(super) checks: Arc<Semaphore>,
     pub(super) snapshots: Arc<Semaphore>,
     pub(super) removals: Arc<Semaphore>,
     pub(super) metrics: Arc<RequestMetrics>,
     pub(super) settings: Arc<RawConfig>,
     /// Whether authorization was enabled according to this node's last known state.
-    pub(super) was_closed: bool,
+    pub(super) was_authorization_enabled: bool,
     /// Which other nodes can be reached.
-    pub(super) reached: Latest<ReachedNodes>,
+    pub(super) reached: SingleFlight<ReachedNodes>,
 }
 
 impl Api {
     /// Creates the services of the node in `slot`, which may start later.
     pub fn new(slot: Arc<NodeSlot>, peers: Arc<PeerState>, metrics: &Arc<RequestMetrics>) -> Api {
-        let watches = Places::new(WATCHES_PER_NODE_MAX, metrics.watches.clone());
-        let data_streams = || Places::new(DATA_STREAMS_PER_NODE_MAX, metrics.data_streams.clone());
+        let watches = StreamPermitPool::new(WATCHES_PER_NODE_MAX, metrics.watches.clone());
+        let data_streams =
+            || StreamPermitPool::new(DATA_STREAMS_PER_NODE_MAX, metrics.data_streams.clone());
         let (bulk_streams, write_streams) = (data_streams(), data_streams());
         let checks = Arc::new(Semaphore::new(CHECKS_MAX));
         let snapshots = Arc::new(Semaphore::new(SNAPSHOTS_MAX));
@@ -108,8 +109,8 @@ impl Api {
             removals,
             metrics,
             settings,
-            was_closed: false,
-            reached: Latest::new(Duration::ZERO),
+            was_authorization_enabled: false,
+            reached: SingleFlight::new(Duration::ZERO),
         }
     }
 
@@ -119,8 +120,8 @@ impl Api {
     }
 
     /// Sets whether authorization is treated as enabled until the node has a copy of the metadata.
-    pub fn with_access(self, was_closed: bool) -> Api {
-        Api { was_closed, ..self }
+    pub fn with_access(self, was_authorization_enabled: bool) -> Api {
+        Api { was_authorization_enabled, ..self }
     }
 
     /// Returns the slot of the node being served.
@@ -173,10 +174,10 @@ impl Api {
         })
     }
 
-    /// How many of `places` permits one client may hold.
-    pub(super) fn client_max(&self, places: usize) -> usize {
-        let early = places * CLIENT_SHARE_PERCENT_EARLY / 100;
-        self.slot.peek().map_or(early, |context| context.config.client_max(places))
+    /// How many of `capacity` permits one client may hold.
+    pub(super) fn client_max(&self, capacity: usize) -> usize {
+        let early = capacity * CLIENT_SHARE_PERCENT_EARLY / 100;
+        self.slot.peek().map_or(early, |context| context.config.client_max(capacity))
     }
 
     pub(super) fn tokens(&self, context: &NodeContext) -> &PageTokens {

@@ -64,7 +64,7 @@ impl DiskGuard {
             let sampled = tokio::task::spawn_blocking(move || sample(&asked, before)).await;
             let (space, now_room) = sampled.expect("the disk sampling task does not panic");
             if std::mem::replace(&mut room, now_room) != now_room {
-                say(now_room, space);
+                log_status(now_room, space);
             }
             *self.gauge.space.lock() = space;
             let sync_us = syncs.measure(&self.shards.metrics());
@@ -128,7 +128,7 @@ fn has_room_for_reserve(store: &Store, space: DiskSpace) -> bool {
     store.reserve().bytes() > 0 && store.room_limits().room(DiskRoom::Low, left) == DiskRoom::Ample
 }
 
-fn say(room: DiskRoom, space: DiskSpace) {
+fn log_status(room: DiskRoom, space: DiskSpace) {
     let DiskSpace { total_bytes, free_bytes } = space;
     match room {
         DiskRoom::Ample => {

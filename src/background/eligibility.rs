@@ -130,13 +130,13 @@ impl Eligibility {
                 transfer_leadership(&self.shards, attempt);
             }
             if obstacles != before {
-                self.say(&obstacles);
+                self.log_status(&obstacles);
                 before = obstacles;
             }
         }
     }
 
-    fn say(&self, obstacles: &BTreeSet<Obstacle>) {
+    fn log_status(&self, obstacles: &BTreeSet<Obstacle>) {
         if obstacles.is_empty() {
             info!("node is eligible for leadership again");
             return;

@@ -196,7 +196,7 @@ pub enum StopReason {
     /// The shard did not accept a batch, or its outcome is unknown.
     Refused(Refusal),
     /// The shard applied the batch, but did not commit it to this vault.
-    Answered(CommandResult),
+    Rejected(CommandResult),
 }
 
 /// Removes expired entities from the vaults that this node leads.
@@ -204,7 +204,7 @@ pub struct Expiry {
     shards: ShardHandle,
     reader: StateReader,
     clocks: Arc<PeerClocks>,
-    book: Arc<ExpiryTracker>,
+    resolver: Arc<ExpiryTracker>,
     /// How long expired entities are kept; zero disables background removal.
     interval: Duration,
     pace: Pace,
@@ -217,13 +217,13 @@ impl Expiry {
     pub fn new(
         access: &ClusterAccess,
         clocks: Arc<PeerClocks>,
-        book: Arc<ExpiryTracker>,
+        resolver: Arc<ExpiryTracker>,
         interval: Duration,
         per_second: u64,
     ) -> Expiry {
         let (shards, reader) = (access.shards.clone(), access.reader.clone());
         let (pace, removed) = (Pace::new(per_second), AtomicU64::new(0));
-        Expiry { shards, reader, clocks, book, interval, pace, removed }
+        Expiry { shards, reader, clocks, resolver, interval, pace, removed }
     }
 
     /// The Unix time in seconds according to a majority of clocks; `None` while they do not agree.
@@ -251,7 +251,7 @@ impl Expiry {
             // With a wrong clock, entities could look expired that are not.
             let Some(now_s) = self.agreed_s() else { continue };
             let time_s = now_s.saturating_sub(kept_s);
-            let mut vaults = self.book.due(time_s);
+            let mut vaults = self.resolver.due(time_s);
             if listed.is_none_or(|at| at.elapsed() >= LIST_EVERY) {
                 vaults.extend(self.unscanned_vaults());
                 listed = Some(Instant::now());
@@ -261,11 +261,11 @@ impl Expiry {
                 let row = self.reader.tip(vault).ok();
                 // Only the leader removes entities. A later leader scans the vault itself.
                 let Some(row) = row.filter(|row| self.shards.leads(row.owner)) else {
-                    self.book.drop_vault(vault);
+                    self.resolver.drop_vault(vault);
                     continue;
                 };
                 if row.status != VaultStatus::Active {
-                    self.book.pass_over(vault, row.status);
+                    self.resolver.pass_over(vault, row.status);
                     continue;
                 }
                 self.scan_vault(vault, row, time_s).await;
@@ -284,7 +284,8 @@ impl Expiry {
         let mut vaults = Vec::new();
         for status in led.filter(|status| status.shard != ShardId::SYSTEM) {
             let shard = status.shard;
-            match self.book.unscanned(shard, status.applied, || self.reader.owned_vaults(shard)) {
+            match self.resolver.unscanned(shard, status.applied, || self.reader.owned_vaults(shard))
+            {
                 Ok(new) => vaults.extend(new.into_iter().take(VAULTS_PER_POLL)),
                 Err(error) => warn!(%shard, %error, "failed to list the vaults of a shard"),
             }
@@ -294,8 +295,8 @@ impl Expiry {
 
     /// Scans a vault and removes what had expired at the Unix second `time_s`, at the node's rate.
     async fn scan_vault(&self, vault: VaultRef, row: VaultRow, time_s: u64) {
-        let book = &self.book;
-        book.begin(vault);
+        let resolver = &self.resolver;
+        resolver.begin(vault);
         let (reader, began) = (self.reader.clone(), Instant::now());
         let scan = move || query::expiry(&reader.view(), vault, time_s, FOUND_MAX);
         let found =
@@ -305,7 +306,7 @@ impl Expiry {
             Ok(found) => found,
             Err(error) => {
                 warn!(%vault, %error, "failed to scan vault for expired entities");
-                book.end(vault, Some(0), Duration::from_secs(1));
+                resolver.end(vault, Some(0), Duration::from_secs(1));
                 return;
             }
         };
@@ -318,7 +319,7 @@ impl Expiry {
                 break;
             }
         }
-        book.end(vault, soonest, took);
+        resolver.end(vault, soonest, took);
     }
 
     /// Removes the expired entities of a locally led vault on demand, at the node's rate limit, until the deadline
@@ -400,7 +401,7 @@ impl Expiry {
                 self.removed.fetch_add(removed, Ordering::Relaxed);
                 Ok(removed)
             }
-            Ok(result) => Err(StopReason::Answered(result)),
+            Ok(result) => Err(StopReason::Rejected(result)),
             Err(refusal) => Err(StopReason::Refused(refusal)),
         }
     }
@@ -419,33 +420,33 @@ mod tests {
 
     #[test]
     fn vault_is_due_after_next_expiry_and_cooldown() {
-        let (book, vault) = (ExpiryTracker::default(), VaultRef::new(1, 2));
-        book.blocks(&[block(vault, Some(5))]);
-        assert!(book.due(9).is_empty(), "it is not looked through yet");
-        book.begin(vault);
-        assert!(book.is_known(vault) && book.due(u64::MAX - 1).is_empty());
-        book.blocks(&[block(vault, Some(50)), block(vault, None)]);
-        book.end(vault, Some(70), Duration::ZERO);
-        assert!(book.due(49).is_empty());
-        assert_eq!(book.due(50), [vault], "a block came while it was looked through");
-        book.begin(vault);
-        book.end(vault, Some(70), Duration::from_secs(60));
-        assert!(book.due(80).is_empty(), "it rests");
-        book.forget();
-        assert!(!book.is_known(vault));
+        let (resolver, vault) = (ExpiryTracker::default(), VaultRef::new(1, 2));
+        resolver.blocks(&[block(vault, Some(5))]);
+        assert!(resolver.due(9).is_empty(), "it is not looked through yet");
+        resolver.begin(vault);
+        assert!(resolver.is_known(vault) && resolver.due(u64::MAX - 1).is_empty());
+        resolver.blocks(&[block(vault, Some(50)), block(vault, None)]);
+        resolver.end(vault, Some(70), Duration::ZERO);
+        assert!(resolver.due(49).is_empty());
+        assert_eq!(resolver.due(50), [vault], "a block came while it was looked through");
+        resolver.begin(vault);
+        resolver.end(vault, Some(70), Duration::from_secs(60));
+        assert!(resolver.due(80).is_empty(), "it rests");
+        resolver.forget();
+        assert!(!resolver.is_known(vault));
     }
 
     #[test]
     fn idle_shard_is_listed_only_while_it_may_have_unscanned_vaults() {
-        let (book, vault) = (ExpiryTracker::default(), VaultRef::new(1, 2));
-        let is_listed = |applied| book.unscanned(ShardId(1), applied, || Err(())).is_err();
-        let unscanned = || book.unscanned(ShardId(1), 7, || Ok::<_, ()>(vec![vault])).unwrap();
-        for forget in [ExpiryTracker::drop_vault, |book: &ExpiryTracker, _| book.forget()] {
+        let (resolver, vault) = (ExpiryTracker::default(), VaultRef::new(1, 2));
+        let is_listed = |applied| resolver.unscanned(ShardId(1), applied, || Err(())).is_err();
+        let unscanned = || resolver.unscanned(ShardId(1), 7, || Ok::<_, ()>(vec![vault])).unwrap();
+        for forget in [ExpiryTracker::drop_vault, |resolver: &ExpiryTracker, _| resolver.forget()] {
             assert_eq!(unscanned(), [vault]);
-            book.begin(vault);
+            resolver.begin(vault);
             assert_eq!(unscanned(), []);
             assert_eq!([7, 8].map(is_listed), [false, true]);
-            forget(&book, vault);
+            forget(&resolver, vault);
             assert!(is_listed(7));
         }
     }

@@ -142,7 +142,7 @@ pub struct Purger {
     /// How long the data of a deleted vault is kept; `None` keeps it forever.
     pub retention: Option<Duration>,
     /// Counts for metrics.
-    pub book: Arc<PurgeStats>,
+    pub stats: Arc<PurgeStats>,
 }
 
 impl Purger {
@@ -190,8 +190,8 @@ impl Purger {
                 is_done &= self.may_end(row.owner, is_ahead)
                     && self.expiry.reset_block_time(vault, &row).await;
             }
-            self.book.purged.fetch_add(purged, Ordering::Relaxed);
-            self.book.awaiting.store(found.awaiting - purged, Ordering::Relaxed);
+            self.stats.purged.fetch_add(purged, Ordering::Relaxed);
+            self.stats.awaiting.store(found.awaiting - purged, Ordering::Relaxed);
             is_done &= purged == 0 && found.purged.len() < RECLAIMS_PER_SCAN;
             for vault in found.purged {
                 reclaim(&self.store, vault).await;

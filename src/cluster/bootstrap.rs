@@ -147,7 +147,10 @@ async fn poll_peers(
             return Ok(());
         }
         let why = handshakes.refusal.map(|refusal| refusal.detail).unwrap_or_default();
-        reported.say(format!("waiting for peers to accept this node: {why}"), &polled.members(own));
+        reported.log_status(
+            format!("waiting for peers to accept this node: {why}"),
+            &polled.members(own),
+        );
         tokio::time::sleep(settings.interval).await;
     }
 }
@@ -237,12 +240,12 @@ async fn drive(
     let mut asked = JoinSet::new();
     for founder in others.clone() {
         let (state, promise) = (state.clone(), promise.clone());
-        asked.spawn(async move { ask_promise(&state, &founder, &promise).await });
+        asked.spawn(async move { request_promise(&state, &founder, &promise).await });
     }
-    let answers = asked.join_all().await;
-    let missing: Vec<String> = answers.into_iter().filter_map(Result::err).collect();
+    let responses = asked.join_all().await;
+    let missing: Vec<String> = responses.into_iter().filter_map(Result::err).collect();
     if !missing.is_empty() {
-        reported.say(
+        reported.log_status(
             "waiting for the other initial members to promise the genesis".to_owned(),
             &missing,
         );
@@ -284,7 +287,7 @@ async fn connect_with_promise(
 }
 
 /// Requests the promise of one initial member. The error names the member and the reason.
-async fn ask_promise(
+async fn request_promise(
     state: &PeerState,
     founder: &Founder,
     promise: &GenesisPromise,
@@ -293,15 +296,15 @@ async fn ask_promise(
     let asking = async {
         let reported = connect_with_promise(state, founder, promise, Purpose::Promise).await;
         let (mut client, promise, proof) = reported?;
-        let answer = client.promise(PromiseRequest { promise, proof }).await;
-        answer.map_err(|status| status.message().to_owned())
+        let response = client.promise(PromiseRequest { promise, proof }).await;
+        response.map_err(|status| status.message().to_owned())
     };
-    let answer = match timeout(PROMISE_TIMEOUT, asking).await {
-        Ok(Ok(answer)) => answer.into_inner().answer,
+    let response = match timeout(PROMISE_TIMEOUT, asking).await {
+        Ok(Ok(response)) => response.into_inner().answer,
         Ok(Err(why)) => return fail(why),
         Err(_) => return fail("request timed out".to_owned()),
     };
-    match answer {
+    match response {
         Some(promise_response::Answer::Promised(promised))
             if StoreId::from_slice(&promised.store_id) == Some(founder.store) =>
         {
@@ -320,8 +323,8 @@ async fn send_adopt(state: &PeerState, founder: &Founder, promise: &GenesisPromi
     let reporting = async {
         let reported = connect_with_promise(state, founder, promise, Purpose::Adopt).await;
         let (mut client, promise, proof) = reported?;
-        let answer = client.adopt(AdoptRequest { promise, proof }).await;
-        answer.map_err(|status| status.message().to_owned())
+        let response = client.adopt(AdoptRequest { promise, proof }).await;
+        response.map_err(|status| status.message().to_owned())
     };
     match timeout(PROMISE_TIMEOUT, reporting).await {
         Ok(Ok(_)) => {}
@@ -396,10 +399,10 @@ impl WaitLog {
                 )
             }
         };
-        self.say(text, unanswered);
+        self.log_status(text, unanswered);
     }
 
-    fn say(&mut self, text: String, whom: &[String]) {
+    fn log_status(&mut self, text: String, whom: &[String]) {
         let is_news = self
             .last
             .as_ref()

@@ -203,9 +203,9 @@ pub(super) async fn follow_at(
     let mut request =
         Request::new(v1::GetTrustBundleRequest { from_sequence, ..Default::default() });
     request.set_timeout(BUNDLES_TIMEOUT);
-    let answer = LedgerClient::new(channel).get_trust_bundle(request).await?.into_inner();
+    let response = LedgerClient::new(channel).get_trust_bundle(request).await?.into_inner();
     let mut newest = known;
-    for bytes in &answer.bundles {
+    for bytes in &response.bundles {
         newest = Some(match &newest {
             Some(before) => follow_link(before, &VerifiedRead::decode(bytes)?)?,
             None => first_bundle(genesis, bytes)?,

@@ -24,9 +24,9 @@ use tonic::{Request, Response, Status};
 
 use super::ClusterAccess;
 use super::bundle_link::check_link;
-use super::commands::propose_here;
-use super::hand_over::confirm_release;
-use super::{described, quorum_recovery};
+use super::commands::propose_locally;
+use super::vault_move::confirm_release;
+use super::{quorum_recovery, replica_probe};
 
 /// Serves control-plane commands from peers.
 pub struct CommandService {
@@ -51,15 +51,15 @@ impl Commands for CommandService {
         if is_own {
             self.learn_vault(&request).await;
         }
-        let answer = if !is_own {
+        let response = if !is_own {
             ProposeOutcome::OtherCluster
         } else if !self.is_due(&request) || !self.is_confirmed(&request).await {
             // The local metadata may just be stale, so let the sender retry.
             ProposeOutcome::Retry
         } else {
-            propose_here(&self.access, ShardId(request.group), request.command).await
+            propose_locally(&self.access, ShardId(request.group), request.command).await
         };
-        Ok(Response::new(ProposeResponse { outcome: answer.into() }))
+        Ok(Response::new(ProposeResponse { outcome: response.into() }))
     }
 
     async fn confirm_release(
@@ -73,7 +73,7 @@ impl Commands for CommandService {
         &self,
         request: Request<DescribeReplicasRequest>,
     ) -> Result<Response<DescribeReplicasResponse>, Status> {
-        let replicas = described::answer_replicas(&self.access, request.get_ref())?;
+        let replicas = replica_probe::serve_replica_probe(&self.access, request.get_ref())?;
         Ok(Response::new(DescribeReplicasResponse { replicas }))
     }
 
@@ -81,7 +81,7 @@ impl Commands for CommandService {
         &self,
         request: Request<DescribeVaultsRequest>,
     ) -> Result<Response<DescribeVaultsResponse>, Status> {
-        let vaults = described::answer_vaults(&self.access, request.get_ref()).await?;
+        let vaults = replica_probe::serve_vault_probe(&self.access, request.get_ref()).await?;
         Ok(Response::new(DescribeVaultsResponse { vaults }))
     }
 }
@@ -109,12 +109,12 @@ impl CommandService {
         match SystemCommand::decode(command.body) {
             Ok(SystemCommand::FinishChange(finish)) => {
                 match self.access.directory.copy.shard(finish.shard) {
-                    Some(entity) => described::is_change_done(&self.access, &entity).await,
+                    Some(entity) => replica_probe::is_change_done(&self.access, &entity).await,
                     None => false,
                 }
             }
             Ok(SystemCommand::RemoveTombstones(removed)) => {
-                described::are_gone(&self.access, removed.node, &removed.replicas).await
+                replica_probe::are_gone(&self.access, removed.node, &removed.replicas).await
             }
             Ok(SystemCommand::ReopenVaults(reopen)) => {
                 quorum_recovery::is_confirmed(&self.access, &reopen).await
@@ -178,7 +178,7 @@ impl CommandService {
     /// True if `_system` has recorded that the shard must release the vault. A vault that is released outside a move,
     /// or after the move's decision, would never be adopted.
     async fn is_to_release(&self, shard: ShardId, command: &Command<'_>) -> bool {
-        let record = self.access.directory.copy.hand_over(shard);
+        let record = self.access.directory.copy.vault_move(shard);
         let Some(bytes) = record else { return false };
         HandOverEntity::decode(&bytes).is_ok_and(|record| is_to_release(&record, command))
             && self.access.confirms(&hand_over_key(shard), &bytes).await

@@ -76,7 +76,7 @@ async fn propose_at(
     command: Vec<u8>,
 ) -> ProposeOutcome {
     if node == access.identity.node {
-        return propose_here(access, shard, command).await;
+        return propose_locally(access, shard, command).await;
     }
     let Some(channel) = access.channel_to(node) else { return ProposeOutcome::NotLeader };
     let mut client = CommandsClient::new(channel).max_encoding_message_size(2 * REQUEST_BYTES_MAX);
@@ -85,8 +85,9 @@ async fn propose_at(
     let mut request =
         Request::new(ProposeRequest { cluster_id, group: shard.0, command, store_id });
     request.set_timeout(COMMAND_TIME_MAX);
-    let answer = client.propose(request).await;
-    let outcome = answer.map_or(ProposeOutcome::NotLeader, |answer| answer.into_inner().outcome());
+    let response = client.propose(request).await;
+    let outcome =
+        response.map_or(ProposeOutcome::NotLeader, |response| response.into_inner().outcome());
     if outcome == ProposeOutcome::NotLeader {
         // Drop the hint, so that the next attempt tries another node: the leader may have died while its shard was
         // hibernated. A node without a replica never learns of a new leader, and would otherwise retry the same one
@@ -97,7 +98,7 @@ async fn propose_at(
 }
 
 /// Proposes a command on this node.
-pub(super) async fn propose_here(
+pub(super) async fn propose_locally(
     access: &ClusterAccess,
     shard: ShardId,
     command: Vec<u8>,

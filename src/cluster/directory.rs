@@ -6,9 +6,9 @@
 
 mod cache;
 mod joining;
-mod left_behind;
-mod node_book;
+mod peer_resolver;
 mod remote;
+mod removed_replica;
 mod unknown_peers;
 
 use std::collections::BTreeMap;
@@ -37,9 +37,9 @@ use tracing::{debug, warn};
 
 use cache::VAULTS_CACHED_MAX;
 pub use cache::{ACCESS_UNKNOWN, MetadataCache};
-use left_behind::{is_attached, left_behind};
-pub use node_book::MetadataAddressBook;
+pub use peer_resolver::MetadataResolver;
 use remote::follow_remote;
+use removed_replica::{is_attached, left_behind};
 pub use unknown_peers::resolve_unknown_peers;
 
 use crate::error::Failure;
@@ -92,7 +92,7 @@ impl MetadataCache {
         let voters = shard.iter().flat_map(|shard| shard.replicas.iter());
         let addresses: Vec<String> = voters.filter_map(|one| self.address(one.node)).collect();
         for address in addresses {
-            match ask_for_vault(&address, vault, &self.pass).await {
+            match request_vault(&address, vault, &self.pass).await {
                 Ok((revision, Some(entity))) => {
                     self.copy.learn_vault(revision, entity);
                     return true;
@@ -114,7 +114,7 @@ async fn connect(
     Ok(PeerClient::with_interceptor(endpoint.connect().await?, pass.to(address)))
 }
 
-async fn ask_for_vault(
+async fn request_vault(
     address: &str,
     vault: VaultRef,
     pass: &MemberPass,
@@ -123,10 +123,10 @@ async fn ask_for_vault(
     let (namespace, vault) = (vault.namespace.0, vault.vault.0);
     let mut request = Request::new(LookupVaultRequest { namespace, vault });
     request.set_timeout(LOOKUP_TIMEOUT);
-    let answer = client.lookup_vault(request).await?.into_inner();
-    let entity = answer.entry.filter(|entry| !entry.deleted);
+    let response = client.lookup_vault(request).await?.into_inner();
+    let entity = response.entry.filter(|entry| !entry.deleted);
     let entity = entity.map(|entry| VaultEntity::decode(&entry.value)).transpose()?;
-    Ok((answer.revision, entity))
+    Ok((response.revision, entity))
 }
 
 /// Access to the local replica of `_system`.

@@ -43,12 +43,12 @@ impl VoterSets {
 
 /// Returns true as soon as the nodes that agree satisfy `enough`.
 pub(super) async fn quorum_agrees(
-    mut answers: JoinSet<(NodeId, bool)>,
+    mut responses: JoinSet<(NodeId, bool)>,
     enough: impl Fn(&BTreeSet<NodeId>) -> bool,
 ) -> bool {
     let mut agreeing = BTreeSet::new();
-    while let Some(answer) = answers.join_next().await {
-        if let Ok((node, true)) = answer {
+    while let Some(response) = responses.join_next().await {
+        if let Ok((node, true)) = response {
             agreeing.insert(node);
         }
         if enough(&agreeing) {
@@ -59,10 +59,10 @@ pub(super) async fn quorum_agrees(
 }
 
 /// Returns true as soon as more than half of `count` nodes agree.
-pub(super) async fn majority_agrees(mut answers: JoinSet<bool>, count: usize) -> bool {
+pub(super) async fn majority_agrees(mut responses: JoinSet<bool>, count: usize) -> bool {
     let mut confirmed = 0;
-    while let Some(answer) = answers.join_next().await {
-        confirmed += usize::from(matches!(answer, Ok(true)));
+    while let Some(response) = responses.join_next().await {
+        confirmed += usize::from(matches!(response, Ok(true)));
         if is_majority(confirmed, count) {
             return true;
         }
@@ -91,17 +91,17 @@ mod tests {
 
     #[tokio::test]
     async fn quorum_check_returns_early_and_rejects_tie() {
-        let asked = |answers: &[Option<bool>]| {
+        let asked = |responses: &[Option<bool>]| {
             let mut asked = JoinSet::new();
-            for answer in answers.iter().copied() {
+            for response in responses.iter().copied() {
                 asked.spawn(async move {
-                    match answer {
-                        Some(answer) => answer,
+                    match response {
+                        Some(response) => response,
                         None => std::future::pending().await,
                     }
                 });
             }
-            majority_agrees(asked, answers.len())
+            majority_agrees(asked, responses.len())
         };
         assert!(asked(&[Some(true), None, Some(true)]).await, "one node never responds");
         assert!(!asked(&[Some(true), Some(false), Some(false)]).await);

@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::commands::propose_system;
-use super::{ClusterAccess, feature_level, hand_over};
+use super::{ClusterAccess, feature_level, vault_move};
 use clock::PlannerClock;
 use preferences::Preferences;
 pub use snapshot::ClusterSnapshot;
@@ -190,7 +190,7 @@ impl ClusterPlanner {
             }
         }
         // If a shard is missing from this set, `_system` rejects the change.
-        let moving = hand_over::involved_shards(&self.access.reader).unwrap_or_default();
+        let moving = vault_move::involved_shards(&self.access.reader).unwrap_or_default();
         self.disturb(moving.iter().copied());
         let is_due = |change: &&ReplicaChange| {
             !snapshot.has_successor(change) && !moving.contains(&change.shard)

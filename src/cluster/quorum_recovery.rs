@@ -18,7 +18,7 @@ use ledger_types::ShardId;
 use tracing::warn;
 
 use super::ClusterAccess;
-use super::side_tasks::KeyedTasks;
+use super::keyed_tasks::KeyedTasks;
 use reopening::reopen;
 
 pub(super) use adopting::{given_up_epoch, is_beyond_repair};
@@ -50,8 +50,8 @@ pub async fn run(access: ClusterAccess, tick: Duration) {
                     tasks.begin(recovery.shard, lead(access.clone(), *recovery));
                 }
             } else if status.replica_id == recovery.replica_id {
-                let place = (recovery.shard, recovery.epoch);
-                let since = leaderless.entry(place).or_insert_with(Instant::now);
+                let key = (recovery.shard, recovery.epoch);
+                let since = leaderless.entry(key).or_insert_with(Instant::now);
                 if status.leader.is_some() {
                     *since = Instant::now();
                 } else if since.elapsed() >= tick * LEADERLESS_TICKS {

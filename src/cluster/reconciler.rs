@@ -22,8 +22,8 @@ use ledger_types::{NodeId, ShardId};
 use tracing::{info, warn};
 
 use super::commands::propose_system;
+use super::keyed_tasks::KeyedTasks;
 use super::redundancy::cluster_setting;
-use super::side_tasks::KeyedTasks;
 use super::{ClusterAccess, feature_level};
 use crate::config::Config;
 use crate::lifecycle::scan_schedule::ScanSchedule;
@@ -290,9 +290,9 @@ fn first_record(shard: &ShardEntity, ours: &ShardReplica) -> ReplicaBoot {
 
 /// True for the voter that campaigns first in a new shard. It is chosen by shard ID, so that leaders are spread.
 fn leads_first(shard: &ShardEntity, ours: &ShardReplica) -> bool {
-    let place = shard.id.0 % shard.replicas.len() as u64;
-    let place = usize::try_from(place).expect("below a length");
-    shard.replicas[place].replica_id == ours.replica_id
+    let index = shard.id.0 % shard.replicas.len() as u64;
+    let index = usize::try_from(index).expect("below a length");
+    shard.replicas[index].replica_id == ours.replica_id
 }
 
 async fn system(access: &ClusterAccess, command: &SystemCommand) {

@@ -46,8 +46,8 @@ pub async fn run(access: ClusterAccess) {
         };
         let mut elsewhere = BTreeMap::new();
         for (vault, row) in released {
-            if let Some(place) = place_elsewhere(&access, vault, &row).await {
-                elsewhere.insert(vault, (row, place));
+            if let Some(owner) = remote_owner(&access, vault, &row).await {
+                elsewhere.insert(vault, (row, owner));
             }
         }
         let now = Instant::now();
@@ -66,7 +66,7 @@ pub async fn run(access: ClusterAccess) {
 }
 
 /// The cached entities of the vault and its shard, if the vault can no longer be adopted locally.
-async fn place_elsewhere(
+async fn remote_owner(
     access: &ClusterAccess,
     vault: VaultRef,
     row: &VaultRow,

@@ -20,11 +20,11 @@ use tracing::{info, warn};
 
 use super::ClusterAccess;
 use super::commands::propose_system;
-use super::hand_over::{
-    self, HAND_OVERS_MAX, MoveError, StoredEntities, adopted_bytes, check_accepted, hand_over,
-    leads_system, measure_pause, rehearse,
+use super::keyed_tasks::KeyedTasks;
+use super::vault_move::{
+    self, MoveError, StoredEntities, VAULT_MOVES_MAX, adopted_bytes, check_accepted, leads_system,
+    measure_pause, move_vaults, rehearse,
 };
-use super::side_tasks::KeyedTasks;
 
 /// Interval between two steps of a relocation, and between reads of the records.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,7 +33,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// How long a step waits for its vault move. The move continues after this timeout.
 const VAULT_MOVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-const _: () = assert!(RELOCATIONS_MAX <= HAND_OVERS_MAX, "all relocations must fit in one page");
+const _: () = assert!(RELOCATIONS_MAX <= VAULT_MOVES_MAX, "all relocations must fit in one page");
 
 /// The stage of a relocation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -93,7 +93,7 @@ async fn take_step(access: ClusterAccess, relocation: RelocationEntity) {
     match step {
         Ok(RelocationStep::HandOver(begin)) => {
             let pause_max = Duration::from_millis(relocation.pause_max_ms.into());
-            take_hand_over(&access, begin, pause_max).await;
+            run_vault_move(&access, begin, pause_max).await;
         }
         Ok(RelocationStep::Placement) => {}
         Ok(RelocationStep::End) => {
@@ -116,9 +116,9 @@ async fn take_step(access: ClusterAccess, relocation: RelocationEntity) {
     }
 }
 
-async fn take_hand_over(access: &ClusterAccess, begin: BeginHandOver, pause_max: Duration) {
+async fn run_vault_move(access: &ClusterAccess, begin: BeginHandOver, pause_max: Duration) {
     let (from, to) = (begin.source.0, begin.target.0);
-    match hand_over(access, begin, pause_max, VAULT_MOVE_TIMEOUT).await {
+    match move_vaults(access, begin, pause_max, VAULT_MOVE_TIMEOUT).await {
         Ok(outcome) if outcome.owner.0 == to => {
             info!(from, to, "completed vault move for relocation");
         }
@@ -132,7 +132,7 @@ async fn take_hand_over(access: &ClusterAccess, begin: BeginHandOver, pause_max:
 
 /// The relocations in progress, according to this node's replica of `_system`.
 fn recorded(reader: &StateReader) -> Result<Vec<RelocationEntity>, QueryError> {
-    hand_over::recorded(reader, RELOCATION_PREFIX)
+    vault_move::recorded(reader, RELOCATION_PREFIX)
 }
 
 /// The relocation that includes one of the vaults, according to the local replica of `_system`.

@@ -47,13 +47,13 @@ impl ClusterAccess {
             return true;
         }
         let addresses = addresses(self);
-        let mut answers = JoinSet::new();
+        let mut responses = JoinSet::new();
         for address in addresses.iter().cloned() {
             let (access, genesis, known) = (self.clone(), genesis.clone(), voters.clone());
             let (key, value) = (key.to_owned(), value.to_vec());
-            answers.spawn(Answer::of(access, genesis, address, key, value, known));
+            responses.spawn(PeerProof::of(access, genesis, address, key, value, known));
         }
-        let is_confirmed = match decided(answers, addresses.len(), &mut voters).await {
+        let is_confirmed = match decided(responses, addresses.len(), &mut voters).await {
             Proved::Value => true,
             // A signed proof outweighs any number of unsigned responses.
             Proved::Other => false,
@@ -80,13 +80,13 @@ enum Proved {
 }
 
 /// One node's verified response.
-struct Answer {
+struct PeerProof {
     proved: Proved,
     /// The newest trust bundle that is known after this response.
     voters: Option<TrustBundle>,
 }
 
-impl Answer {
+impl PeerProof {
     async fn of(
         access: ClusterAccess,
         genesis: GenesisPromise,
@@ -94,7 +94,7 @@ impl Answer {
         key: String,
         value: Vec<u8>,
         mut voters: Option<TrustBundle>,
-    ) -> Answer {
+    ) -> PeerProof {
         let found = signed_value(&access, &genesis, &address, &key, &mut voters).await;
         let proved = match found {
             Ok(found) if found.as_ref() == Some(&value) => Proved::Value,
@@ -107,25 +107,25 @@ impl Answer {
                 Proved::Nothing
             }
         };
-        Answer { proved, voters }
+        PeerProof { proved, voters }
     }
 }
 
 /// Returns as soon as one node proves the value, or a majority of `count` nodes proves a different one. Waiting for a
 /// node that is down would delay new vaults by seconds.
 async fn decided(
-    mut answers: JoinSet<Answer>,
+    mut responses: JoinSet<PeerProof>,
     count: usize,
     voters: &mut Option<TrustBundle>,
 ) -> Proved {
     let sequence = |voters: &Option<TrustBundle>| voters.as_ref().map_or(0, |one| one.sequence);
     let mut others = 0;
-    while let Some(answer) = answers.join_next().await {
-        let Ok(answer) = answer else { continue };
-        if sequence(&answer.voters) > sequence(voters) {
-            *voters = answer.voters;
+    while let Some(response) = responses.join_next().await {
+        let Ok(response) = response else { continue };
+        if sequence(&response.voters) > sequence(voters) {
+            *voters = response.voters;
         }
-        match answer.proved {
+        match response.proved {
             Proved::Value => return Proved::Value,
             Proved::Other => others += 1,
             Proved::Nothing => {}
@@ -149,8 +149,8 @@ async fn signed_value(
     *voters = newer.or(voters.take());
     let Some(bundle) = voters else { return Err(BundleLinkError::NoBundle { sequence: 1 }) };
     let channel = access.channels.channel(address).ok_or(BundleLinkError::NoListener)?;
-    let answer = prove(channel, key.to_owned()).await?;
-    Ok(system_entity(bundle, key, &VerifiedRead::decode(&answer)?)?)
+    let response = prove(channel, key.to_owned()).await?;
+    Ok(system_entity(bundle, key, &VerifiedRead::decode(&response)?)?)
 }
 
 /// The addresses of some other members, first those with a replica of `_system`.
@@ -171,15 +171,15 @@ async fn majority_reads_value(
     key: &str,
     value: &[u8],
 ) -> bool {
-    let (mut answers, count) = (JoinSet::new(), addresses.len());
+    let (mut responses, count) = (JoinSet::new(), addresses.len());
     for address in addresses {
         let (access, key, value) = (access.clone(), key.to_owned(), value.to_vec());
-        answers.spawn(async move {
+        responses.spawn(async move {
             let found = read(&access, &address, key).await;
             found.is_ok_and(|found| found == Some(value))
         });
     }
-    majority_agrees(answers, count).await
+    majority_agrees(responses, count).await
 }
 
 /// True if an initial member returns a different value. Forged metadata may list forged members that agree with it.
@@ -189,15 +189,15 @@ async fn initial_member_disagrees(
     key: &str,
     value: &[u8],
 ) -> bool {
-    let mut answers = JoinSet::new();
+    let mut responses = JoinSet::new();
     for founder in genesis.founders() {
         if founder.store != access.identity.store {
             let (access, address, key) = (access.clone(), founder.address.clone(), key.to_owned());
-            answers.spawn(async move { read(&access, &address, key).await });
+            responses.spawn(async move { read(&access, &address, key).await });
         }
     }
-    while let Some(answer) = answers.join_next().await {
-        if matches!(answer, Ok(Ok(found)) if found.as_deref() != Some(value)) {
+    while let Some(response) = responses.join_next().await {
+        if matches!(response, Ok(Ok(found)) if found.as_deref() != Some(value)) {
             return true;
         }
     }
@@ -228,16 +228,16 @@ mod tests {
 
     /// The decision for these responses. `None` stands for a node that never responds.
     async fn decided_by(given: &[Option<Proved>]) -> Proved {
-        let mut answers = JoinSet::new();
+        let mut responses = JoinSet::new();
         for proved in given.iter().copied() {
-            answers.spawn(async move {
+            responses.spawn(async move {
                 match proved {
-                    Some(proved) => Answer { proved, voters: None },
+                    Some(proved) => PeerProof { proved, voters: None },
                     None => std::future::pending().await,
                 }
             });
         }
-        decided(answers, given.len(), &mut None).await
+        decided(responses, given.len(), &mut None).await
     }
 
     #[tokio::test]

@@ -76,7 +76,7 @@ impl NodeValues<'_> {
             |node| node.shards.bytes_in_flight().1 as f64,
         );
         self.gauge("ledger_access_is_closed", "1 if authorization is enabled, else 0.", |node| {
-            f64::from(u8::from(!node.directory.copy.is_open()))
+            f64::from(u8::from(!node.directory.copy.is_authorization_disabled()))
         });
         self.counter(
             "ledger_rate_limited_total",

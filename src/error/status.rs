@@ -14,7 +14,7 @@ use ledger_types::limits::{REQUEST_BYTES_MAX, REQUEST_ELEMENTS_MAX, STREAM_IDLE_
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use super::{ANSWER_BYTES, ERROR_DOMAIN, Failure};
+use super::{ERROR_DOMAIN, Failure, RESPONSE_BYTES_HEADER};
 
 /// Suggested retry delay after a transient failure.
 const RETRY_SOON: Duration = Duration::from_millis(50);
@@ -61,7 +61,7 @@ impl Failure {
             Failure::TooManyStreams { .. } => (Code::ResourceExhausted, "TOO_MANY_STREAMS"),
             Failure::IdleStream | Failure::UnreadStream => (Code::ResourceExhausted, "IDLE_STREAM"),
             Failure::Damaged => (Code::Unavailable, "MESSAGE_DAMAGED"),
-            Failure::AnswerTooLarge { .. } | Failure::ClientLimitExceeded { .. } => {
+            Failure::ResponseTooLarge { .. } | Failure::ClientLimitExceeded { .. } => {
                 (Code::ResourceExhausted, "ANSWER_TOO_LARGE")
             }
             Failure::WrongClientSecret => (Code::PermissionDenied, "WRONG_CLIENT_SECRET"),
@@ -253,12 +253,12 @@ impl Failure {
             Failure::IdleStream | Failure::UnreadStream => {
                 Some(("stream_idle_ms_max", STREAM_IDLE_MS_MAX))
             }
-            Failure::ClientLimitExceeded { max } => Some((ANSWER_BYTES, *max)),
+            Failure::ClientLimitExceeded { max } => Some((RESPONSE_BYTES_HEADER, *max)),
             Failure::Limit { limit, max, .. }
             | Failure::NamespaceBusy { limit, max, .. }
             | Failure::TooManyWatches { limit, max }
             | Failure::TooManyStreams { limit, max }
-            | Failure::AnswerTooLarge { limit, max } => Some((limit, *max)),
+            | Failure::ResponseTooLarge { limit, max } => Some((limit, *max)),
             _ => None,
         }
     }
@@ -342,7 +342,7 @@ mod tests {
     fn retry_info_is_set_only_for_transient_failures() {
         let overloaded = Status::from(Failure::Overloaded);
         assert!(overloaded.get_details_retry_info().is_some_and(|info| info.retry_delay.is_some()));
-        let too_large = Failure::AnswerTooLarge { limit: "page_items_max", max: 10_000 };
+        let too_large = Failure::ResponseTooLarge { limit: "page_items_max", max: 10_000 };
         assert!(Status::from(too_large).get_details_retry_info().is_none());
         assert!(Status::from(Failure::OutcomeUnknown).get_details_retry_info().is_none());
     }

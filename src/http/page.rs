@@ -23,7 +23,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::log_files::{CACHE_NOTHING, failed, refused};
 use crate::api::{Api, LogFileError};
 use crate::error::Failure;
-use crate::limits::latest::Latest;
+use crate::limits::single_flight::SingleFlight;
 use cluster::Survey;
 
 /// Maximum number of concurrent requests for page data. Requests that miss the cache are coalesced. Together with
@@ -54,9 +54,9 @@ struct Shared {
     requests: Semaphore,
     proofs: Semaphore,
     survey: Survey,
-    cluster: Latest<Bytes>,
-    vaults: Latest<Bytes>,
-    blocks: Latest<Bytes>,
+    cluster: SingleFlight<Bytes>,
+    vaults: SingleFlight<Bytes>,
+    blocks: SingleFlight<Bytes>,
 }
 
 pub(super) fn router<S: Clone + Send + Sync + 'static>(api: Api) -> Router<S> {
@@ -64,9 +64,9 @@ pub(super) fn router<S: Clone + Send + Sync + 'static>(api: Api) -> Router<S> {
         requests: Semaphore::new(REQUESTS_MAX),
         proofs: Semaphore::new(PROOFS_MAX),
         survey: Survey::default(),
-        cluster: Latest::new(CLUSTER_AGE_MAX),
-        vaults: Latest::new(VAULTS_AGE_MAX),
-        blocks: Latest::new(BLOCKS_AGE_MAX),
+        cluster: SingleFlight::new(CLUSTER_AGE_MAX),
+        vaults: SingleFlight::new(VAULTS_AGE_MAX),
+        blocks: SingleFlight::new(BLOCKS_AGE_MAX),
     });
     files::routes()
         .route("/page/cluster", get(show_cluster))
@@ -137,8 +137,8 @@ async fn send_proof(
     sent(BYTES_TYPE, proof.map(Bytes::from))
 }
 
-fn text(answer: Value) -> Bytes {
-    Bytes::from(answer.to_string())
+fn text(response: Value) -> Bytes {
+    Bytes::from(response.to_string())
 }
 
 fn permit(requests: &Semaphore) -> Option<SemaphorePermit<'_>> {

@@ -11,8 +11,8 @@ use ledger_shard::IN_FLIGHT_BYTES_MAX;
 use ledger_types::NamespaceId;
 use parking_lot::Mutex;
 
-use super::past_reads::{HistoricalReadLimiter, HistoricalReadPermit};
-use super::quota::{Share, Shares};
+use super::historical_reads::{HistoricalReadLimiter, HistoricalReadPermit};
+use super::quota::{Quota, QuotaGuard};
 use super::token_bucket::{Rate, TokenBucket};
 
 /// Maximum bytes of in-flight proposals per namespace. It is half of the node's limit, so that a single namespace
@@ -29,8 +29,8 @@ pub struct Admission {
     per_second: u64,
     buckets: Mutex<HashMap<NamespaceId, TokenBucket>>,
     refused: AtomicU64,
-    proposed: Shares<NamespaceId>,
-    past_reads: HistoricalReadLimiter,
+    proposed: Quota<NamespaceId>,
+    historical_reads: HistoricalReadLimiter,
 }
 
 impl Admission {
@@ -41,31 +41,32 @@ impl Admission {
             per_second,
             buckets: Mutex::default(),
             refused: AtomicU64::new(0),
-            proposed: Shares::default(),
-            past_reads: HistoricalReadLimiter::new(processors),
+            proposed: Quota::default(),
+            historical_reads: HistoricalReadLimiter::new(processors),
         }
     }
 
-    /// Counts a command as proposed until the returned share is dropped. `None`: the namespace has too many bytes in
+    /// Counts a command as proposed until the returned guard is dropped. `None`: the namespace has too many bytes in
     /// flight.
-    pub fn propose(&self, namespace: NamespaceId, bytes: usize) -> Option<Share<NamespaceId>> {
-        let share = self.proposed.take(namespace, bytes, NAMESPACE_IN_FLIGHT_BYTES_MAX);
-        self.count(share.is_none());
-        share
+    pub fn propose(&self, namespace: NamespaceId, bytes: usize) -> Option<QuotaGuard<NamespaceId>> {
+        let guard = self.proposed.take(namespace, bytes, NAMESPACE_IN_FLIGHT_BYTES_MAX);
+        self.count(guard.is_none());
+        guard
     }
 
     /// Maximum concurrent historical reads per namespace.
-    pub fn past_reads_max(&self) -> usize {
-        self.past_reads.namespace_max()
+    pub fn historical_reads_max(&self) -> usize {
+        self.historical_reads.namespace_max()
     }
 
     /// Waits up to `wait_max` for a historical read permit. Returns `None` on timeout.
-    pub async fn past_read(
+    pub async fn acquire_historical_read(
         &self,
         namespace: NamespaceId,
         wait_max: Duration,
     ) -> Option<HistoricalReadPermit> {
-        let permit = tokio::time::timeout(wait_max, self.past_reads.acquire(namespace)).await.ok();
+        let permit =
+            tokio::time::timeout(wait_max, self.historical_reads.acquire(namespace)).await.ok();
         self.count(permit.is_none());
         permit
     }
@@ -202,13 +203,15 @@ mod tests {
     async fn historical_read_timeout_is_rejected_and_counted() {
         let (admission, busy) = (Admission::new(0), NamespaceId(1));
         let mut running = Vec::new();
-        for _ in 0..admission.past_reads_max() {
-            running.push(admission.past_read(busy, Duration::from_secs(60)).await.unwrap());
+        for _ in 0..admission.historical_reads_max() {
+            running.push(
+                admission.acquire_historical_read(busy, Duration::from_secs(60)).await.unwrap(),
+            );
         }
-        assert!(admission.past_read(busy, Duration::from_millis(1)).await.is_none());
+        assert!(admission.acquire_historical_read(busy, Duration::from_millis(1)).await.is_none());
         assert_eq!(admission.refused(), 1);
         drop(running);
-        assert!(admission.past_read(busy, Duration::from_secs(60)).await.is_some());
+        assert!(admission.acquire_historical_read(busy, Duration::from_secs(60)).await.is_some());
         assert_eq!(admission.refused(), 1);
     }
 

@@ -26,7 +26,7 @@ const FRAME_HEAD_BYTES: usize = 5;
 /// Longest message that a node sends.
 const NODE_MESSAGE_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX + 4096;
 /// Responses up to this size are charged but never rejected. Responses to writes are smaller.
-const ANSWER_BYTES_FREE: usize = 64 * 1024;
+const UNMETERED_RESPONSE_BYTES: usize = 64 * 1024;
 
 /// The incomplete message at the end of a body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -95,8 +95,8 @@ pub(crate) struct RequestBody {
 
 impl RequestBody {
     /// Counts the bytes of `inner`. The request has already reserved its minimum.
-    pub(crate) fn new(inner: Body, place: &RequestPermit, arrival: Arrival) -> RequestBody {
-        let (held, partial) = (place.held().another(0), PartialMessage::default());
+    pub(crate) fn new(inner: Body, permit: &RequestPermit, arrival: Arrival) -> RequestBody {
+        let (held, partial) = (permit.held().another(0), PartialMessage::default());
         let (check, unchecked) = (None, VecDeque::new());
         RequestBody { inner, held, arrival, partial, check, unchecked, timeout_timer: None }
     }
@@ -212,21 +212,21 @@ impl HttpBody for RequestBody {
 /// read.
 pub(crate) struct MeteredResponseBody {
     inner: Body,
-    place: RequestPermit,
+    permit: RequestPermit,
     is_over: bool,
 }
 
 impl MeteredResponseBody {
     /// Counts the bytes of `inner`.
-    pub(crate) fn new(inner: Body, place: RequestPermit) -> MeteredResponseBody {
-        MeteredResponseBody { inner, place, is_over: false }
+    pub(crate) fn new(inner: Body, permit: RequestPermit) -> MeteredResponseBody {
+        MeteredResponseBody { inner, permit, is_over: false }
     }
 
     fn count(&mut self, data: Bytes) -> Frame<Bytes> {
-        let held = self.place.held();
+        let held = self.permit.held();
         let mut piece = held.another(0);
         let bytes = data.len() as u64;
-        if data.len() <= ANSWER_BYTES_FREE {
+        if data.len() <= UNMETERED_RESPONSE_BYTES {
             piece.resize(bytes);
         } else if !piece.try_resize(bytes) {
             self.is_over = true;

@@ -95,9 +95,9 @@ impl Connections {
         let is_admitted = if is_exempt {
             true
         } else if of_network >= self.limits.per_address {
-            self.displace(&mut table, Some(network))
+            self.evict(&mut table, Some(network))
         } else if table.callers.len() >= self.limits.total {
-            self.displace(&mut table, None)
+            self.evict(&mut table, None)
         } else {
             true
         };
@@ -126,7 +126,7 @@ impl Connections {
     }
 
     /// Evicts the longest idle of the scanned connections. False if none is idle.
-    fn displace(&self, table: &mut Table, of: Option<IpAddr>) -> bool {
+    fn evict(&self, table: &mut Table, of: Option<IpAddr>) -> bool {
         let Table { callers, next_scan, .. } = table;
         let ahead = callers.range(*next_scan..).chain(callers.range(..*next_scan));
         let scanned: Vec<&Arc<Caller>> = ahead.take(SCAN_MAX).map(|(_, caller)| caller).collect();
@@ -181,7 +181,7 @@ impl Connections {
 
     /// Evicts an idle connection because the process ran out of file descriptors or memory.
     fn make_room(&self) {
-        self.displace(&mut self.table.lock(), None);
+        self.evict(&mut self.table.lock(), None);
     }
 
     fn leave(&self, caller: &Caller) {

@@ -84,8 +84,8 @@ impl PeerRegistry {
     pub(crate) fn next_to_look_up(&self, now: Instant) -> Option<NodeId> {
         let mut unknown_peers = self.unknown_peers.lock();
         let is_due = |(_, one): &(&NodeId, &mut UnknownPeer)| {
-            let is_answered = |at: Instant| now.saturating_duration_since(at) < ASK_AGAIN;
-            one.known.is_none() && !one.asked.is_some_and(is_answered)
+            let has_response = |at: Instant| now.saturating_duration_since(at) < ASK_AGAIN;
+            one.known.is_none() && !one.asked.is_some_and(has_response)
         };
         let (node, unknown_peer) = unknown_peers.iter_mut().find(is_due)?;
         unknown_peer.asked = Some(now);

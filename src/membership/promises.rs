@@ -53,7 +53,7 @@ fn refused(reason: RefusalReason, detail: &'static str) -> Result<PromiseWrite, 
 
 /// Decides whether this node promises a genesis that another one created. `seen` is a cluster that this node knows to
 /// exist.
-pub fn answer_promise(
+pub fn decide_promise(
     standing: &BootstrapState,
     me: &Founder,
     expect: usize,
@@ -97,7 +97,7 @@ pub fn answer_promise(
 }
 
 /// Decides whether this node adopts a genesis that, according to its proposer, all initial members have promised.
-pub fn answer_adopt(
+pub fn decide_adopt(
     standing: &BootstrapState,
     promise: &GenesisPromise,
 ) -> Result<PromiseWrite, PromiseRejection> {

@@ -82,15 +82,15 @@ impl Statement {
 
     /// Appends everything that the answer to a probe contains.
     #[must_use]
-    pub(crate) fn with_probe(self, answer: &ProbeResponse) -> Statement {
-        let founder = answer.founder.clone().unwrap_or_default();
-        self.with(&answer.cluster_id)
+    pub(crate) fn with_probe(self, response: &ProbeResponse) -> Statement {
+        let founder = response.founder.clone().unwrap_or_default();
+        self.with(&response.cluster_id)
             .with(founder.name.as_bytes())
             .with(&founder.store_id)
             .with(&founder.public_key)
             .with(founder.address.as_bytes())
-            .with(&answer.bootstrap_expect.to_be_bytes())
-            .with(&answer.promise)
+            .with(&response.bootstrap_expect.to_be_bytes())
+            .with(&response.promise)
     }
 
     /// True if the signature over this statement was made with this key.
@@ -177,7 +177,7 @@ impl Credentials {
     }
 
     /// True if any node may join.
-    pub fn is_open(&self) -> bool {
+    pub fn lacks_join_secret(&self) -> bool {
         self.secret.is_none()
     }
 

@@ -1,6 +1,6 @@
 //! Traits and types through which the internal gRPC service uses the rest of the node.
 //!
-//! `cluster` and `shards` provide the implementations, except for the address book of the initial members.
+//! `cluster` and `shards` provide the implementations, except for the resolver of the initial members.
 
 use std::pin::Pin;
 
@@ -50,7 +50,7 @@ pub enum Membership {
 }
 
 /// Looks up the nodes of the cluster: in the metadata, or in the genesis until the metadata is loaded.
-pub trait AddressBook: Send + Sync {
+pub trait PeerResolver: Send + Sync {
     /// A node's address, host:port.
     fn address(&self, node: NodeId) -> Option<String>;
     /// Whether a node belongs to the cluster.
@@ -125,23 +125,23 @@ const _: () = assert!(FOUNDERS_MAX == ledger_shard::system::FOUNDERS_MAX);
 
 /// Node addresses from the genesis, which are enough to reach the initial members before the metadata is loaded.
 #[derive(Clone, Debug)]
-pub struct GenesisAddressBook {
+pub struct GenesisResolver {
     genesis: GenesisPromise,
 }
 
-impl GenesisAddressBook {
-    /// Creates an address book of the initial members in the genesis.
-    pub fn new(genesis: &GenesisPromise) -> GenesisAddressBook {
-        GenesisAddressBook { genesis: genesis.clone() }
+impl GenesisResolver {
+    /// Creates a resolver of the initial members in the genesis.
+    pub fn new(genesis: &GenesisPromise) -> GenesisResolver {
+        GenesisResolver { genesis: genesis.clone() }
     }
 
     fn founder(&self, node: NodeId) -> Option<&Founder> {
-        let place = usize::try_from(node.0.checked_sub(1)?).ok()?;
-        self.genesis.founders().get(place)
+        let index = usize::try_from(node.0.checked_sub(1)?).ok()?;
+        self.genesis.founders().get(index)
     }
 }
 
-impl AddressBook for GenesisAddressBook {
+impl PeerResolver for GenesisResolver {
     fn address(&self, node: NodeId) -> Option<String> {
         self.founder(node).map(|founder| founder.address.clone())
     }
@@ -176,11 +176,11 @@ mod tests {
     fn initial_members_get_node_ids_by_position() {
         let founders = vec![founder("a", 9), founder("b", 3)];
         let genesis = GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, founders);
-        let book = GenesisAddressBook::new(&genesis.expect("valid"));
-        assert_eq!(book.address(NodeId(1)).as_deref(), Some("a.example:50051"));
-        assert_eq!(book.membership(NodeId(2)), Membership::Member(StoreId([3; 16])));
-        assert_eq!(book.public_key(NodeId(2)), Some([3; 32]));
-        assert_eq!(book.membership(NodeId(0)), Membership::Unknown);
-        assert_eq!(book.membership(NodeId(3)), Membership::Unknown);
+        let resolver = GenesisResolver::new(&genesis.expect("valid"));
+        assert_eq!(resolver.address(NodeId(1)).as_deref(), Some("a.example:50051"));
+        assert_eq!(resolver.membership(NodeId(2)), Membership::Member(StoreId([3; 16])));
+        assert_eq!(resolver.public_key(NodeId(2)), Some([3; 32]));
+        assert_eq!(resolver.membership(NodeId(0)), Membership::Unknown);
+        assert_eq!(resolver.membership(NodeId(3)), Membership::Unknown);
     }
 }

@@ -19,7 +19,7 @@ use super::disks::PeerDisks;
 use super::metrics::PeerMetrics;
 use super::peer_registry::PeerRegistry;
 use super::promises::{
-    BootstrapState, PromiseRejection, PromiseWrite, answer_adopt, answer_promise,
+    BootstrapState, PromiseRejection, PromiseWrite, decide_adopt, decide_promise,
 };
 use super::proof::{Challenges, Credentials};
 use super::record::{
@@ -28,10 +28,10 @@ use super::record::{
     SeenBoots, StateError, StoreRejection, Voter, decode_addresses, decode_voters,
     encode_addresses, read_row,
 };
-use super::services::{AddressBook, FrameSink, MetadataService};
+use super::services::{FrameSink, MetadataService, PeerResolver};
 
 mod authentication;
-mod introductions;
+mod handshake;
 mod live;
 mod registration;
 mod rejections;
@@ -39,7 +39,7 @@ mod rejections;
 mod tests;
 
 pub(crate) use authentication::AuthenticatedPeer;
-pub(crate) use introductions::OpenStream;
+pub(crate) use handshake::OpenStream;
 use live::LiveStores;
 pub(crate) use live::gone_after;
 use rejections::Rejections;
@@ -85,7 +85,7 @@ pub struct PeerServices {
     /// Receives Raft messages.
     pub sink: Arc<dyn FrameSink>,
     /// Looks up the nodes of the cluster.
-    pub book: Arc<dyn AddressBook>,
+    pub resolver: Arc<dyn PeerResolver>,
     /// Serves the cluster metadata.
     pub directory: Arc<dyn MetadataService>,
 }
@@ -165,7 +165,7 @@ impl PeerState {
             disks: Arc::default(),
             registry: Arc::default(),
         };
-        state.metrics.set_join_is_open(state.local.credentials.is_open());
+        state.metrics.set_join_is_open(state.local.credentials.lacks_join_secret());
         state.recover()?;
         Ok(Arc::new(state))
     }
@@ -173,8 +173,8 @@ impl PeerState {
     fn recover(&self) -> Result<(), StateError> {
         let row =
             read_row(&*self.rows, ROW_STORE_REJECTION, "store rejection", StoreRejection::decode)?;
-        if let Some(turned_away) = row {
-            return Err(turned_away.into());
+        if let Some(handle_rejection) = row {
+            return Err(handle_rejection.into());
         }
         self.check_feature_level()?;
         let mut inner = self.inner.lock();
@@ -346,7 +346,7 @@ impl PeerState {
         let mut inner = self.inner.lock();
         let expect = self.local.bootstrap_expect as usize;
         let me = self.local.founder();
-        let decided = answer_promise(&inner.standing, &me, expect, inner.seen_cluster, promise);
+        let decided = decide_promise(&inner.standing, &me, expect, inner.seen_cluster, promise);
         if decided.is_ok() {
             inner.asked_at = Some(Instant::now());
         }
@@ -366,7 +366,7 @@ impl PeerState {
         let mut inner = self.inner.lock();
         let is_free = inner.standing == BootstrapState::Alone;
         let held = inner.abandoned.clone().filter(|_| is_free).map(BootstrapState::Promised);
-        match answer_adopt(held.as_ref().unwrap_or(&inner.standing), promise) {
+        match decide_adopt(held.as_ref().unwrap_or(&inner.standing), promise) {
             Ok(PromiseWrite::Nothing) => Ok(Ok(())),
             Ok(PromiseWrite::Genesis) => {
                 let node = promise.node_of(self.local.store);
@@ -407,10 +407,10 @@ impl PeerState {
     }
 
     /// Records that the store must not be used again, and stops the node.
-    fn leave(&self, turned_away: StoreRejection) {
+    fn leave(&self, handle_rejection: StoreRejection) {
         // If the write failed, the node is stopping already.
-        if self.put(ROW_STORE_REJECTION, &turned_away.encode()).is_ok() {
-            self.record_fatal_error(&turned_away.into());
+        if self.put(ROW_STORE_REJECTION, &handle_rejection.encode()).is_ok() {
+            self.record_fatal_error(&handle_rejection.into());
         }
     }
 

@@ -27,7 +27,7 @@ use crate::metrics::RequestMetrics;
 /// File name of the admin socket in the data directory. Its clients have every permission.
 const SOCKET: &str = "admin.sock";
 /// Store key of the last known authorization mode, 1 for enabled. It applies until the metadata is loaded.
-const WAS_CLOSED: &[u8] = b"access/was-closed";
+const ROW_AUTHORIZATION_ENABLED: &[u8] = b"access/was-closed";
 /// Maximum interval between checks of the grants, even if none changed.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -97,8 +97,8 @@ fn follow_certificates(
 }
 
 /// Whether authorization was enabled when this store's node last knew; `None` if it never did.
-pub(super) fn was_closed(store: &Store) -> Result<Option<bool>, BootError> {
-    Ok(store.meta(WAS_CLOSED)?.map(|value| value == [1]))
+pub(super) fn was_authorization_enabled(store: &Store) -> Result<Option<bool>, BootError> {
+    Ok(store.meta(ROW_AUTHORIZATION_ENABLED)?.map(|value| value == [1]))
 }
 
 /// Persists the authorization mode, and closes the connections of clients that lost a permission, because their watches
@@ -126,12 +126,13 @@ async fn follow_roles(
     loop {
         let now_s = clock.now().wall_s();
         if let Some(now) = directory.copy.access() {
-            if earlier.is_closed() != now.is_closed() {
-                info!(is_closed = now.is_closed(), "authorization mode changed");
+            if earlier.is_enforced() != now.is_enforced() {
+                info!(is_closed = now.is_enforced(), "authorization mode changed");
             }
-            let remembered = [u8::from(now.is_closed())];
-            if store.meta(WAS_CLOSED).ok().flatten().as_deref() != Some(&remembered[..])
-                && let Err(error) = store.put_meta(WAS_CLOSED, &remembered)
+            let remembered = [u8::from(now.is_enforced())];
+            if store.meta(ROW_AUTHORIZATION_ENABLED).ok().flatten().as_deref()
+                != Some(&remembered[..])
+                && let Err(error) = store.put_meta(ROW_AUTHORIZATION_ENABLED, &remembered)
             {
                 warn!(%error, "failed to persist the authorization mode");
             }

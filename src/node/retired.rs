@@ -37,7 +37,7 @@ pub(super) fn judge(ended: Result<(), NodeError>, store: &Store) -> Result<(), N
 }
 
 /// Deletes the store of a decommissioned node. The store must be closed.
-pub(super) fn begin_anew(data_dir: &Path) -> Result<(), NodeError> {
+pub(super) fn reset_store(data_dir: &Path) -> Result<(), NodeError> {
     info!("deleting empty store of decommissioned node; rejoining as a new node");
     Store::retire(data_dir).map_err(|source| NodeError::Store { path: data_dir.to_owned(), source })
 }

@@ -21,14 +21,14 @@ use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
 
 use super::NodeError;
-use super::clients::was_closed;
+use super::clients::was_authorization_enabled;
 use super::tasks::{follow_cluster, run_services};
 use crate::background::disk_guard::DiskGauge;
 use crate::background::eligibility::Eligibility;
 use crate::background::expiry::{Expiry, ExpiryTracker};
 use crate::cluster::bootstrap::BootstrapError;
 use crate::cluster::directory::{
-    LocalMetadataService, LocalSource, MetadataAddressBook, MetadataCache,
+    LocalMetadataService, LocalSource, MetadataCache, MetadataResolver,
 };
 use crate::cluster::planner::ClusterPlanner;
 use crate::cluster::planner::reporter::Reporter;
@@ -40,7 +40,7 @@ use crate::lifecycle::log_output;
 use crate::lifecycle::tasks::keep_running;
 use crate::limits::admission::Admission;
 use crate::membership::{
-    AddressBook, FrameSink, GenesisAddressBook, GenesisPromise, NodeMembership, PeerServices,
+    FrameSink, GenesisPromise, GenesisResolver, NodeMembership, PeerResolver, PeerServices,
     PeerState,
 };
 use crate::metrics::RequestMetrics;
@@ -128,16 +128,13 @@ impl NodeParts {
         let pass = MemberPass::new(proofs.clone(), peers.clocks().clone());
         let directory = MetadataCache::new(has_directory(&boot.records));
         let directory = Arc::new(self.with_access(directory, established, &pass)?);
-        let founders = GenesisAddressBook::new(&established.genesis);
-        let book: Arc<dyn AddressBook> = Arc::new(MetadataAddressBook::new(
-            directory.clone(),
-            founders,
-            peers.registry().clone(),
-        ));
-        let transport = Transport::new(peers, book.clone(), TransportLimits::default());
+        let founders = GenesisResolver::new(&established.genesis);
+        let resolver: Arc<dyn PeerResolver> =
+            Arc::new(MetadataResolver::new(directory.clone(), founders, peers.registry().clone()));
+        let transport = Transport::new(peers, resolver.clone(), TransportLimits::default());
         let fetcher = Fetcher::new(
             Requester::from(identity),
-            book.clone(),
+            resolver.clone(),
             FetchLimits::default(),
             pass.clone(),
         );
@@ -169,12 +166,12 @@ impl NodeParts {
         let sink: Arc<dyn FrameSink> = Arc::new(shards.clone());
         transport.attach(sink.clone());
         fetcher.attach(shards.snapshots(), Arc::new(shards.clone()));
-        let snapshots = snapshot_server(config, identity.cluster, shards, book.clone());
+        let snapshots = snapshot_server(config, identity.cluster, shards, resolver.clone());
         let (reader, feed) = (access.reader.clone(), followers.feed.clone());
         let source = LocalSource { shards: shards.clone(), reader, feed };
         let service =
             LocalMetadataService::new(access.directory.clone(), source.clone(), peers.clone());
-        peers.serve(PeerServices { sink, book, directory: Arc::new(service) });
+        peers.serve(PeerServices { sink, resolver, directory: Arc::new(service) });
         if established.founding.is_some() && identity.node == NodeId(1) {
             // The first initial member starts last, and is the preferred leader.
             shards.campaign(ShardId::SYSTEM);
@@ -197,10 +194,10 @@ impl NodeParts {
     ) -> Result<MetadataCache, NodeError> {
         let is_founding = established.founding.is_some();
         // A joining node does not know the mode yet, so it fails closed.
-        let is_closed = was_closed(&self.store)?.unwrap_or(!is_founding);
-        let directory = directory.of_member(pass.clone(), is_closed);
+        let is_enabled = was_authorization_enabled(&self.store)?.unwrap_or(!is_founding);
+        let directory = directory.of_member(pass.clone(), is_enabled);
         // Authorization can only be enabled in a cluster with a join secret.
-        let was_away = !is_founding && !self.peers.local().credentials.is_open();
+        let was_away = !is_founding && !self.peers.local().credentials.lacks_join_secret();
         Ok(if was_away { directory.of_returned() } else { directory })
     }
 
@@ -331,10 +328,10 @@ fn snapshot_server(
     config: &Config,
     cluster: ClusterId,
     shards: &ShardHandle,
-    book: Arc<dyn AddressBook>,
+    resolver: Arc<dyn PeerResolver>,
 ) -> Arc<SnapshotServer> {
     let limits = ServeLimits::at_rate(config.snapshot_bytes_per_second);
-    SnapshotServer::new(cluster, shards.snapshots(), book, Arc::new(shards.clone()), limits)
+    SnapshotServer::new(cluster, shards.snapshots(), resolver, Arc::new(shards.clone()), limits)
 }
 
 fn driver_config(config: &Config) -> DriverConfig {

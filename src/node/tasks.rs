@@ -18,8 +18,8 @@ use crate::cluster::directory::{LocalSource, follow, resolve_unknown_peers};
 use crate::cluster::planner::ClusterPlanner;
 use crate::cluster::reconciler::removed_replicas::RemovedReplicas;
 use crate::cluster::{
-    ClusterAccess, bundle_link, feature_level, hand_over, quorum_recovery, released_vaults,
-    relocations,
+    ClusterAccess, bundle_link, feature_level, quorum_recovery, released_vaults, relocations,
+    vault_move,
 };
 use crate::context::NodeContext;
 use crate::lifecycle::readiness::ReadinessCheck;
@@ -87,7 +87,7 @@ pub(super) fn run_services(
         snapshots: context.vault_snapshots.clone(),
         expiry: context.expiry.clone(),
         retention: config.deleted_retention,
-        book: context.purges.clone(),
+        stats: context.purges.clone(),
     };
     [
         run("registration", (peers.clone(), settings), |(peers, settings)| {
@@ -100,7 +100,7 @@ pub(super) fn run_services(
             feature_level::run(access, peers)
         }),
         run("released-vaults", cluster(), released_vaults::run),
-        run("hand-overs", cluster(), hand_over::run),
+        run("hand-overs", cluster(), vault_move::run),
         run("quorum-recovery", cluster(), move |access| quorum_recovery::run(access, tick)),
         run("relocations", cluster(), relocations::run),
         run("signed-history", context.signing.clone(), move |signing| {

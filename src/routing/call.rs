@@ -40,7 +40,7 @@ pub(crate) struct Call {
     pub forwarder: Option<NodeId>,
     /// The request headers. Some are passed on when forwarding.
     pub(super) metadata: Arc<MetadataMap>,
-    pub(super) answer_limit: ResponseLimit,
+    pub(super) response_limit: ResponseLimit,
     /// The permission that the sender needs on the requested vaults; `None` if no check is needed.
     pub(super) permit: Option<Permit>,
     /// True if the sender is subject to authorization, because it is enabled.
@@ -85,7 +85,7 @@ impl Call {
         }
         let is_forwarded = metadata.contains_key(FORWARDED);
         let forwarder = metadata.get(FORWARDED_BY).and_then(|pass| forwarder(&context, pass));
-        let is_checked = !context.directory.copy.is_open();
+        let is_checked = !context.directory.copy.is_authorization_disabled();
         let permit = match is_checked {
             true => permit_of(&context, &metadata, extensions, forwarder)?,
             false => None,
@@ -95,7 +95,7 @@ impl Call {
             deadline,
             is_forwarded,
             forwarder,
-            answer_limit: ResponseLimit::of(&metadata)?,
+            response_limit: ResponseLimit::of(&metadata)?,
             metadata: Arc::new(metadata),
             permit,
             is_checked,
@@ -116,14 +116,14 @@ impl Call {
 
     /// Maximum page size for this client, in bytes.
     pub(crate) fn page_bytes(&self) -> usize {
-        self.answer_limit.page_bytes()
+        self.response_limit.page_bytes()
     }
 
     /// Returns the response if it is within the client's size limit.
-    pub(crate) fn fitting<A: Message>(&self, answer: A) -> Result<A, Failure> {
-        let max = self.answer_limit.0;
-        match answer.encoded_len() <= max {
-            true => Ok(answer),
+    pub(crate) fn fitting<A: Message>(&self, response: A) -> Result<A, Failure> {
+        let max = self.response_limit.0;
+        match response.encoded_len() <= max {
+            true => Ok(response),
             false => Err(Failure::ClientLimitExceeded { max: max as u64 }),
         }
     }
@@ -134,7 +134,7 @@ impl Call {
     }
 
     /// The same call as this node's own request, which may be forwarded.
-    pub(crate) fn on_own_behalf(&self) -> Call {
+    pub(crate) fn as_internal(&self) -> Call {
         Call {
             is_forwarded: false,
             forwarder: None,
@@ -145,7 +145,7 @@ impl Call {
     }
 
     /// Builds a response with headers that identify the shard and its leader.
-    pub(crate) fn answer<A>(&self, shard: ShardId, body: A) -> Response<A> {
+    pub(crate) fn respond<A>(&self, shard: ShardId, body: A) -> Response<A> {
         let mut response = Response::new(body);
         let address = self.context.live_leader(shard).and_then(|node| self.address(node));
         let metadata = response.metadata_mut();

@@ -46,22 +46,22 @@ impl RouteAttempts {
 
 /// Where a request is executed.
 #[derive(Debug)]
-pub(crate) enum Place {
+pub(crate) enum Destination {
     /// On this node, for this owner.
-    Here(Owner),
+    Local(Owner),
     /// On another node.
-    There(RemoteNode),
+    Remote(RemoteNode),
 }
 
 impl Call {
     /// Decides which node serves a request for the vault. If the vault is not in the local metadata, refreshes it once
     /// from the leader of `_system`. Waits briefly for transient failures to clear.
-    pub(crate) async fn place(
+    pub(crate) async fn destination(
         &self,
         vault: VaultRef,
         reach: Reach,
         attempt: u32,
-    ) -> Result<Place, Failure> {
+    ) -> Result<Destination, Failure> {
         let request = self.route(vault, reach, attempt);
         match self.resolve(&request).await {
             Err(Failure::UnknownVault(_) | Failure::UnknownNamespace) => {
@@ -73,9 +73,9 @@ impl Call {
     }
 
     /// The owner, if this node leads the vault's shard now. Neither waits nor contacts other nodes.
-    pub(crate) fn place_now(&self, vault: VaultRef) -> Option<Owner> {
-        match self.try_place(&self.route(vault, Reach::Leader, 0)) {
-            Ok(Place::Here(owner)) => Some(owner),
+    pub(crate) fn local_owner(&self, vault: VaultRef) -> Option<Owner> {
+        match self.try_resolve(&self.route(vault, Reach::Leader, 0)) {
+            Ok(Destination::Local(owner)) => Some(owner),
             _ => None,
         }
     }
@@ -86,12 +86,12 @@ impl Call {
     }
 
     /// Resolves the route, and waits for transient failures to clear.
-    pub(super) async fn resolve(&self, request: &RouteRequest) -> Result<Place, Failure> {
+    pub(super) async fn resolve(&self, request: &RouteRequest) -> Result<Destination, Failure> {
         let started = Instant::now();
         // The forwarding node can try other nodes while a shard has no leader.
         let leader_wait_max = if request.forwarded { Duration::ZERO } else { LEADER_WAIT_MAX };
         loop {
-            let (obstacle, wait_max) = match self.try_place(request) {
+            let (obstacle, wait_max) = match self.try_resolve(request) {
                 Err(failure @ Failure::NotReady { .. }) => (failure, ACTIVE_WAIT_MAX),
                 Err(failure @ Failure::NotLeader { leader: None, .. }) => {
                     (failure, leader_wait_max)
@@ -106,7 +106,7 @@ impl Call {
         }
     }
 
-    pub(super) fn try_place(&self, request: &RouteRequest) -> Result<Place, Failure> {
+    pub(super) fn try_resolve(&self, request: &RouteRequest) -> Result<Destination, Failure> {
         let context = &self.context;
         let RouteRequest { vault, reach, .. } = *request;
         match decide(&context.directory.copy, &context.leaders, request) {
@@ -121,16 +121,16 @@ impl Call {
                 if reach == Reach::AnyReplica && !context.shards.is_readable(shard) {
                     // As if there were no local replica: it has no valid state of the shard before its first snapshot,
                     // nor while one is installed.
-                    return self.try_place(&RouteRequest { reach: Reach::Leader, ..*request });
+                    return self.try_resolve(&RouteRequest { reach: Reach::Leader, ..*request });
                 }
-                Ok(Place::Here(Owner { vault, shard, epoch: owner_epoch }))
+                Ok(Destination::Local(Owner { vault, shard, epoch: owner_epoch }))
             }
-            Ok(Route::Forward { target, shard }) => self.there(shard, target),
+            Ok(Route::Forward { target, shard }) => self.remote(shard, target),
             Ok(Route::Lookup { vault }) => Err(Failure::UnknownVault(vault)),
             Err(RouteError::NoLeader { shard }) if !context.shards.is_readable(shard) => {
                 let failure = self.no_route(RouteError::NoLeader { shard });
                 let target = self.other_voter(shard, request.attempt).ok_or(failure)?;
-                self.there(shard, target)
+                self.remote(shard, target)
             }
             Err(error) => Err(self.no_route(error)),
         }

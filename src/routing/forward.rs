@@ -21,16 +21,16 @@ use tonic_types::StatusExt as _;
 
 use super::call::{Call, FORWARDED};
 use super::deadline::GRPC_TIMEOUT;
-use super::destination::{Place, RemoteNode};
+use super::destination::{Destination, RemoteNode};
 use super::permit::CHECKED;
 use super::response_limit::ResponseLimit;
 use crate::context::NodeContext;
-use crate::error::{ANSWER_BYTES, ERROR_DOMAIN, Failure, reported_leader};
+use crate::error::{ERROR_DOMAIN, Failure, RESPONSE_BYTES_HEADER, reported_leader};
 use crate::transport::channels::NodeChannel;
 use crate::transport::forwarding_proof::FORWARDED_BY;
 
 /// Maximum size of another node's response, in bytes: a page with its framing, keys and tokens.
-const ANSWER_BYTES_MAX: usize = 4 * PAGE_BYTES_MAX;
+const FORWARDED_RESPONSE_BYTES_MAX: usize = 4 * PAGE_BYTES_MAX;
 /// Hop-by-hop headers, which apply to one connection or its encoding.
 const HOP_BY_HOP_HEADERS: [&str; 12] = [
     "accept-encoding",
@@ -63,11 +63,11 @@ impl Call {
     {
         let (remaining, request) = self.forwarded(&remote, message)?;
         let RemoteNode { shard, leader, channel } = remote;
-        let answer = async {
+        let response = async {
             let (mut client, path) = connect(channel, method.path()).await?;
             client.unary(request, path, BoundedCodec::default()).await
         };
-        self.answer_of(shard, leader, remaining, answer).await
+        self.await_response(shard, leader, remaining, response).await
     }
 
     /// Forwards a request with a streaming response. The deadline only applies to opening the stream.
@@ -86,11 +86,11 @@ impl Call {
         let RemoteNode { shard, leader, .. } = remote;
         let channel =
             self.context.channels.stream_channel(&leader.address).ok_or_else(malformed_address)?;
-        let answer = async {
+        let response = async {
             let (mut client, path) = connect(channel, method.path()).await?;
             client.streaming(request, path, BoundedCodec::default()).await
         };
-        self.answer_of(shard, leader, remaining, answer).await
+        self.await_response(shard, leader, remaining, response).await
     }
 
     /// Builds the request to another node, authenticated with this node's token.
@@ -100,7 +100,7 @@ impl Call {
         message: T,
     ) -> Result<(Duration, Request<T>), Failure> {
         let remaining = self.deadline.check()?;
-        let mut request = with_metadata(message, &self.metadata, self.answer_limit, remaining);
+        let mut request = with_metadata(message, &self.metadata, self.response_limit, remaining);
         let pass = self.context.forwarding.pass(remote.leader.node, self.context.now_s());
         request.metadata_mut().insert(FORWARDED_BY, pass);
         if self.is_checked {
@@ -109,15 +109,15 @@ impl Call {
         Ok((remaining, request))
     }
 
-    async fn answer_of<A>(
+    async fn await_response<A>(
         &self,
         shard: ShardId,
         leader: Target,
         remaining: Duration,
-        answer: impl Future<Output = Result<Response<A>, Status>>,
+        response: impl Future<Output = Result<Response<A>, Status>>,
     ) -> Result<Response<A>, Failure> {
-        match tokio::time::timeout(remaining, answer).await {
-            Ok(answer) => answer.map_err(|status| self.remote_failure(shard, leader, status)),
+        match tokio::time::timeout(remaining, response).await {
+            Ok(response) => response.map_err(|status| self.remote_failure(shard, leader, status)),
             Err(_) => Err(Failure::OutcomeUnknown),
         }
     }
@@ -158,9 +158,9 @@ impl Call {
         &self,
         request: &RouteRequest,
         shard: ShardId,
-    ) -> Result<Place, Failure> {
+    ) -> Result<Destination, Failure> {
         if request.reach == Reach::AnyReplica && !request.forwarded {
-            return self.try_place(&RouteRequest { reach: Reach::Leader, ..*request });
+            return self.try_resolve(&RouteRequest { reach: Reach::Leader, ..*request });
         }
         if request.reach == Reach::AnyReplica {
             return Err(Failure::VaultUnavailable(request.vault));
@@ -169,12 +169,12 @@ impl Call {
         Err(Failure::NotLeader { shard, leader: None })
     }
 
-    pub(super) fn there(&self, shard: ShardId, leader: Target) -> Result<Place, Failure> {
+    pub(super) fn remote(&self, shard: ShardId, leader: Target) -> Result<Destination, Failure> {
         // If the leader has failed, this shard holds its election ahead of those without requests.
         self.context.shards.wake(shard);
         let channel =
             self.context.channels.channel(&leader.address).ok_or_else(malformed_address)?;
-        Ok(Place::There(RemoteNode { shard, leader, channel }))
+        Ok(Destination::Remote(RemoteNode { shard, leader, channel }))
     }
 
     /// A voter on another node, for when the local replica is too new to know the leader.
@@ -248,9 +248,9 @@ impl Call {
 
 /// Relays the responses of a forwarded read. If the connection to the other node breaks, the stream ends with a
 /// retryable error, regardless of the transport's code.
-pub(crate) fn relayed<A>(answers: Streaming<A>) -> impl Stream<Item = Result<A, Status>> {
-    answers.map(|answer| {
-        answer.map_err(|status| match status.get_details_error_info() {
+pub(crate) fn relayed<A>(responses: Streaming<A>) -> impl Stream<Item = Result<A, Status>> {
+    responses.map(|response| {
+        response.map_err(|status| match status.get_details_error_info() {
             Some(_) => status,
             None => {
                 Failure::not_ready("lost the connection to the node that serves the stream").into()
@@ -270,13 +270,13 @@ pub(crate) fn leaderless_shards(context: &NodeContext) -> usize {
 fn with_metadata<Q>(
     message: Q,
     metadata: &MetadataMap,
-    answer_limit: ResponseLimit,
+    response_limit: ResponseLimit,
     remaining: Duration,
 ) -> Request<Q> {
     let is_kept = |name: &str| {
         !HOP_BY_HOP_HEADERS.contains(&name)
             && !OURS.iter().any(|start| name.starts_with(start))
-            && name != ANSWER_BYTES
+            && name != RESPONSE_BYTES_HEADER
     };
     let mut request = Request::new(message);
     let kept = request.metadata_mut();
@@ -292,8 +292,8 @@ fn with_metadata<Q>(
         }
     }
     kept.insert(FORWARDED, AsciiMetadataValue::from_static("1"));
-    if answer_limit.0 != ANSWER_BYTES_DEFAULT {
-        kept.insert(ANSWER_BYTES, AsciiMetadataValue::from(answer_limit.0));
+    if response_limit.0 != ANSWER_BYTES_DEFAULT {
+        kept.insert(RESPONSE_BYTES_HEADER, AsciiMetadataValue::from(response_limit.0));
     }
     request.set_timeout(remaining);
     request
@@ -308,7 +308,7 @@ async fn connect(
     channel: NodeChannel,
     path: &'static str,
 ) -> Result<(Grpc<NodeChannel>, PathAndQuery), Status> {
-    let mut client = Grpc::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+    let mut client = Grpc::new(channel).max_decoding_message_size(FORWARDED_RESPONSE_BYTES_MAX);
     let not_ready = |error| Status::unknown(format!("the connection is not ready: {error}"));
     client.ready().await.map_err(not_ready)?;
     Ok((client, PathAndQuery::from_static(path)))

@@ -44,10 +44,10 @@ impl Call {
         // The command counts as in flight for its namespace until it is applied or rejected.
         let (namespace, limit) = (vault.namespace, "namespace_in_flight_bytes_max");
         let max = NAMESPACE_IN_FLIGHT_BYTES_MAX as u64;
-        let share = self.context.admission.propose(namespace, command.len());
-        let share = share.ok_or(Failure::NamespaceBusy { namespace, limit, max })?;
+        let guard = self.context.admission.propose(namespace, command.len());
+        let guard = guard.ok_or(Failure::NamespaceBusy { namespace, limit, max })?;
         let completed = move |outcome| {
-            drop(share);
+            drop(guard);
             completed(outcome);
         };
         let shards = &self.context.shards;

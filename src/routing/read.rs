@@ -15,7 +15,7 @@ use prost::Message;
 use tonic::Response;
 
 use super::call::Call;
-use super::destination::{Place, RemoteNode, RouteAttempts};
+use super::destination::{Destination, RemoteNode, RouteAttempts};
 use super::ownership::Owner;
 use crate::error::Failure;
 use crate::shards::{await_applied, read_index};
@@ -25,11 +25,11 @@ const PERMIT_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Where a read is served. For `Here`, all conditions on freshness and ownership hold already.
 #[derive(Debug)]
-pub(crate) enum ReadPlace {
+pub(crate) enum ReadDestination {
     /// From this node's rows, with the vault's row as it was checked.
-    Here(Owner, Box<VaultRow>),
+    Local(Owner, Box<VaultRow>),
     /// By the shard's leader.
-    There(RemoteNode),
+    Remote(RemoteNode),
 }
 
 /// The freshness that a read requires.
@@ -96,24 +96,24 @@ impl Call {
         self.admit(vault, 1)?;
         let mut attempts = RouteAttempts::begin();
         loop {
-            let outcome = match self.read_place(vault, freshness, attempts.before).await {
+            let outcome = match self.read_destination(vault, freshness, attempts.before).await {
                 Err(Failure::UnknownVault(vault)) if self.context.config.auto_create_vaults => {
                     let absent = absent.take().ok_or(Failure::UnknownVault(vault))?;
                     return Ok(Response::new(absent));
                 }
-                Ok(ReadPlace::Here(owner, row)) => {
+                Ok(ReadDestination::Local(owner, row)) => {
                     self.context.shards.count_read(owner.shard);
-                    let answer = match past.is_some_and(|height| height < row.height) {
+                    let response = match past.is_some_and(|height| height < row.height) {
                         true => self.run_historical_read(vault, || local(&row, &message)).await,
                         false => local(&row, &message),
                     };
-                    let answer = answer.and_then(|answer| self.fitting(answer));
-                    answer.map(|answer| self.answer(owner.shard, answer))
+                    let response = response.and_then(|response| self.fitting(response));
+                    response.map(|response| self.respond(owner.shard, response))
                 }
-                Ok(ReadPlace::There(remote)) => {
+                Ok(ReadDestination::Remote(remote)) => {
                     let shard = remote.shard;
-                    let answer = self.forward(method, remote, message.clone()).await;
-                    answer.map_err(|failure| self.repeatable(failure, Effect::Reads, shard))
+                    let response = self.forward(method, remote, message.clone()).await;
+                    response.map_err(|failure| self.repeatable(failure, Effect::Reads, shard))
                 }
                 Err(failure) => Err(failure),
             };
@@ -126,21 +126,21 @@ impl Call {
 
     /// Decides where a read of the vault is served. When this returns `Here`, the barrier of a linearizable read has
     /// passed, and the vault's row belongs to the expected owner. An eventual read never waits for a vault that moves.
-    pub(crate) async fn read_place(
+    pub(crate) async fn read_destination(
         &self,
         vault: VaultRef,
         freshness: Freshness,
         attempt: u32,
-    ) -> Result<ReadPlace, Failure> {
+    ) -> Result<ReadDestination, Failure> {
         #[cfg(feature = "failpoints")]
         let freshness = sabotaged(freshness);
         if freshness.consistency == Consistency::Eventual && attempt == 0 {
-            let place = self.place(vault, Reach::AnyReplica, attempt).await?;
-            match place {
-                Place::There(remote) => return Ok(ReadPlace::There(remote)),
-                Place::Here(owner) => match self.stale_row(owner) {
+            let destination = self.destination(vault, Reach::AnyReplica, attempt).await?;
+            match destination {
+                Destination::Remote(remote) => return Ok(ReadDestination::Remote(remote)),
+                Destination::Local(owner) => match self.stale_row(owner) {
                     Ok(row) if row.height >= freshness.height_min => {
-                        return Ok(ReadPlace::Here(owner, Box::new(row)));
+                        return Ok(ReadDestination::Local(owner, Box::new(row)));
                     }
                     // This replica is behind; the leader is not.
                     Ok(_) | Err(Failure::WrongShard { .. }) => {}
@@ -148,11 +148,11 @@ impl Call {
                 },
             }
         }
-        match self.place(vault, Reach::Leader, attempt).await? {
-            Place::There(remote) => Ok(ReadPlace::There(remote)),
-            Place::Here(owner) => {
+        match self.destination(vault, Reach::Leader, attempt).await? {
+            Destination::Remote(remote) => Ok(ReadDestination::Remote(remote)),
+            Destination::Local(owner) => {
                 let row = self.fresh_row(owner, freshness.consistency).await?;
-                Ok(ReadPlace::Here(owner, Box::new(row)))
+                Ok(ReadDestination::Local(owner, Box::new(row)))
             }
         }
     }
@@ -214,10 +214,11 @@ impl Call {
         let paid = admission.check_paid(namespace, Instant::now());
         paid.map_err(|after| Failure::RateLimited { namespace, max, after })?;
         let time_max = self.deadline.check()?.min(PERMIT_WAIT_MAX);
-        let permit = admission.past_read(namespace, time_max).await.ok_or_else(|| {
-            let max = admission.past_reads_max() as u64;
-            Failure::NamespaceBusy { namespace, limit: "past_reads_per_namespace_max", max }
-        })?;
+        let permit =
+            admission.acquire_historical_read(namespace, time_max).await.ok_or_else(|| {
+                let max = admission.historical_reads_max() as u64;
+                Failure::NamespaceBusy { namespace, limit: "past_reads_per_namespace_max", max }
+            })?;
         let began = Instant::now();
         #[cfg(feature = "failpoints")]
         tokio::task::block_in_place(|| fail::fail_point!("past::read"));

@@ -7,7 +7,7 @@ use ledger_types::limits::{ANSWER_BYTES_DEFAULT, ANSWER_BYTES_MAX, PAGE_BYTES_MA
 use prost::Message;
 use tonic::metadata::MetadataMap;
 
-use crate::error::{ANSWER_BYTES, Failure};
+use crate::error::{Failure, RESPONSE_BYTES_HEADER};
 
 /// Overhead of a page beyond its items: a token, a signed checkpoint with paths, and the lengths of 10,000 items.
 const PAGE_FRAME_BYTES: usize = 128 * 1024;
@@ -19,12 +19,15 @@ pub(crate) struct ResponseLimit(pub(super) usize);
 impl ResponseLimit {
     /// Reads the limit from the request metadata. Every client accepts the default, so a smaller value is raised to it.
     pub(crate) fn of(metadata: &MetadataMap) -> Result<ResponseLimit, Failure> {
-        let Some(value) = metadata.get(ANSWER_BYTES) else {
+        let Some(value) = metadata.get(RESPONSE_BYTES_HEADER) else {
             return Ok(ResponseLimit(ANSWER_BYTES_DEFAULT));
         };
         let named = value.to_str().ok().and_then(|text| text.parse::<usize>().ok());
         let named = named.ok_or_else(|| {
-            Failure::field(ANSWER_BYTES, "x-ledger-answer-bytes-max must be a number of bytes")
+            Failure::field(
+                RESPONSE_BYTES_HEADER,
+                "x-ledger-answer-bytes-max must be a number of bytes",
+            )
         })?;
         Ok(ResponseLimit(named.clamp(ANSWER_BYTES_DEFAULT, ANSWER_BYTES_MAX)))
     }
@@ -55,7 +58,7 @@ mod tests {
     fn response_limit_can_only_be_raised() {
         let taken = |text: &str| {
             let mut metadata = MetadataMap::new();
-            metadata.insert(ANSWER_BYTES, text.parse().expect("plain text"));
+            metadata.insert(RESPONSE_BYTES_HEADER, text.parse().expect("plain text"));
             ResponseLimit::of(&metadata).map(|limit| limit.0)
         };
         assert_eq!(taken("1").unwrap(), ANSWER_BYTES_DEFAULT);

@@ -16,7 +16,7 @@ use prost::Message;
 use tonic::{Request, Response};
 
 use super::call::Call;
-use super::destination::{Place, RemoteNode, RouteAttempts};
+use super::destination::{Destination, RemoteNode, RouteAttempts};
 use super::ownership::Owner;
 use crate::error::Failure;
 
@@ -56,15 +56,15 @@ impl Call {
         }
         let mut attempts = RouteAttempts::begin();
         loop {
-            let outcome = match self.place(vault, Reach::Leader, attempts.before).await? {
-                Place::Here(owner) => {
-                    let answer = local(owner).await.and_then(|answer| self.fitting(answer));
-                    answer.map(|answer| self.answer(owner.shard, answer))
+            let outcome = match self.destination(vault, Reach::Leader, attempts.before).await? {
+                Destination::Local(owner) => {
+                    let response = local(owner).await.and_then(|response| self.fitting(response));
+                    response.map(|response| self.respond(owner.shard, response))
                 }
-                Place::There(remote) => {
+                Destination::Remote(remote) => {
                     let shard = remote.shard;
-                    let answer = self.forward(method, remote, message.clone()).await;
-                    answer.map_err(|failure| self.repeatable(failure, effect, shard))
+                    let response = self.forward(method, remote, message.clone()).await;
+                    response.map_err(|failure| self.repeatable(failure, effect, shard))
                 }
             };
             match outcome {
@@ -138,12 +138,12 @@ impl Call {
         let request = self.route(VaultRef::SYSTEM, Reach::Leader, 0);
         let request = RouteRequest { forwarded: false, ..request };
         let revision = match self.resolve(&request).await? {
-            Place::Here(_) => match self.local_row(VaultRef::SYSTEM) {
+            Destination::Local(_) => match self.local_row(VaultRef::SYSTEM) {
                 // It has no block yet.
                 Err(Failure::WrongShard { .. }) => 0,
                 row => row?.height,
             },
-            Place::There(remote) => self.look_up(remote, vault).await?,
+            Destination::Remote(remote) => self.look_up(remote, vault).await?,
         };
         let time = self.deadline.check()?.min(DIRECTORY_WAIT_MAX);
         if self.context.directory.wait_revision(revision, time).await {

@@ -57,7 +57,7 @@ pub async fn read_index(
     time_max: Duration,
 ) -> Result<u64, Refusal> {
     let deadline_ms = shards.deadline_ms(time_max);
-    read_answer(time_max, |completion| shards.read(shard, deadline_ms, completion)).await
+    await_read_index(time_max, |completion| shards.read(shard, deadline_ms, completion)).await
 }
 
 /// Waits until the index of a lease read is applied locally. Errors like [`read_index`].
@@ -67,10 +67,10 @@ pub async fn await_applied(
     read: LeaseRead,
     time_max: Duration,
 ) -> Result<u64, Refusal> {
-    read_answer(time_max, |completion| shards.await_applied(shard, read, completion)).await
+    await_read_index(time_max, |completion| shards.await_applied(shard, read, completion)).await
 }
 
-async fn read_answer(
+async fn await_read_index(
     time_max: Duration,
     submit: impl FnOnce(ReadCompletion),
 ) -> Result<u64, Refusal> {

@@ -7,8 +7,8 @@
 //! Invalid cosignatures are never passed on, because one bad line from a known key makes clients reject the whole
 //! signed checkpoint.
 
-mod answer;
 mod collect;
+mod service;
 
-pub use answer::CosignService;
 pub use collect::{Shortage, Voters, collect};
+pub use service::CosignService;

@@ -158,8 +158,8 @@ impl Quarantine {
     pub async fn add(&self, shards: &ShardHandle, vault: VaultRef, size: u64) {
         match self.vaults.write().entry(vault) {
             Entry::Occupied(_) => return,
-            Entry::Vacant(place) => {
-                place.insert(QuarantinedVault::new(size));
+            Entry::Vacant(entry) => {
+                entry.insert(QuarantinedVault::new(size));
                 self.is_used.store(true, Ordering::Relaxed);
             }
         }

@@ -23,7 +23,7 @@ use crate::error::Failure;
 /// Interval between checks of the quarantined vaults.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for the status request to a shard's leader.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Repairs each vault `pause` after it was quarantined or the node started, retries once if that fails, and repairs on
 /// an operator's request. If `pause` is `None`, repairs run only on request.
@@ -65,9 +65,9 @@ async fn is_led_by_healthy(access: &ClusterAccess, shard: ShardId) -> bool {
     };
     let Some(channel) = access.channel_to(leader) else { return false };
     let mut client = LedgerClient::new(channel);
-    let asked = timeout(ANSWER_MAX, client.get_status(v1::GetStatusRequest::default())).await;
-    let Ok(Ok(answer)) = asked else { return false };
-    answer.get_ref().node.as_ref().is_some_and(|node| node.diverged_vaults == 0)
+    let asked = timeout(RESPONSE_TIMEOUT, client.get_status(v1::GetStatusRequest::default())).await;
+    let Ok(Ok(response)) = asked else { return false };
+    response.get_ref().node.as_ref().is_some_and(|node| node.diverged_vaults == 0)
 }
 
 /// Once the state is replaced, releases the vault from quarantine, or records why that is not possible.

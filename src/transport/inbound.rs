@@ -94,7 +94,7 @@ impl PeerService {
         let proof = proof.unwrap_or_default();
         let store = self.state.local().store;
         let statement = Statement::new(purpose, store, &proof.challenge).with(bytes);
-        if !self.state.local().credentials.is_open() {
+        if !self.state.local().credentials.lacks_join_secret() {
             self.state.check_fresh(&proof)?;
             self.state.check_join_secret(&statement, &proof)?;
         }
@@ -129,8 +129,8 @@ impl PeerService {
         let serving = self.serving()?;
         self.state.check_protocol(request.protocol_version)?;
         let joining = self.joining_node(&request)?;
-        match self.state.authenticate_join(&request, &*serving.book)? {
-            Some(peer) => self.state.admit(&peer, &*serving.book)?,
+        match self.state.authenticate_join(&request, &*serving.resolver)? {
+            Some(peer) => self.state.admit(&peer, &*serving.resolver)?,
             // A data directory that was copied before it joined has no node ID, but the store of a member.
             None => {
                 let instance = request.instance_id.as_slice().try_into().ok();
@@ -196,7 +196,7 @@ impl PeerService {
     ) -> Result<AuthenticatedPeer, Box<Refusal>> {
         let malformed = |detail: String| self.state.refusal(RefusalReason::Malformed, detail);
         peers::lane(frame.lane).map_err(|error| malformed(error.to_string()))?;
-        let peer = self.state.check_handshake(frame.identity.as_ref(), &*serving.book)?;
+        let peer = self.state.check_handshake(frame.identity.as_ref(), &*serving.resolver)?;
         let is_first = frame.sequence == 1 && frame.sender_store == peer.store().0;
         if !is_first || frame.messages.len() > FRAME_MESSAGES_MAX {
             return Err(malformed(
@@ -218,9 +218,10 @@ impl Peer for PeerService {
     ) -> Result<Response<HelloResponse>, Status> {
         let request = request.into_inner();
         let identity = request.identity.as_ref();
-        let checked =
-            self.serving().and_then(|serving| self.state.check_handshake(identity, &*serving.book));
-        let answer = match checked {
+        let checked = self
+            .serving()
+            .and_then(|serving| self.state.check_handshake(identity, &*serving.resolver));
+        let response = match checked {
             Ok(peer) => {
                 let (own, to) = (self.state.identity(), peer.store());
                 hello_response::Answer::Identity(self.state.prove(
@@ -233,7 +234,7 @@ impl Peer for PeerService {
             Err(refusal) => hello_response::Answer::Refusal(*refusal),
         };
         let disk = Some(self.state.disks().own().into());
-        Ok(Response::new(HelloResponse { answer: Some(answer), wall_ns: wall_clock_ns(), disk }))
+        Ok(Response::new(HelloResponse { answer: Some(response), wall_ns: wall_clock_ns(), disk }))
     }
 
     async fn exchange(
@@ -241,7 +242,7 @@ impl Peer for PeerService {
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let mut frames = request.into_inner();
-        let (replies, answer) = mpsc::channel(4);
+        let (replies, response) = mpsc::channel(4);
         let refuse = |refusal| {
             let reply = FrameReply { refusal: Some(refusal), ..FrameReply::default() };
             replies.try_send(Ok(reply)).expect("the channel is new");
@@ -250,7 +251,7 @@ impl Peer for PeerService {
             Ok(serving) => serving,
             Err(refusal) => {
                 refuse(*refusal);
-                return Ok(Response::new(ReceiverStream::new(answer)));
+                return Ok(Response::new(ReceiverStream::new(response)));
             }
         };
         let first = timeout(FIRST_FRAME_TIMEOUT, frames.message()).await;
@@ -259,10 +260,17 @@ impl Peer for PeerService {
         };
         match self.check_first(serving, &first) {
             Ok(peer) => {
-                let PeerServices { sink, book, .. } = serving.clone();
+                let PeerServices { sink, resolver, .. } = serving.clone();
                 let (state, open) = (self.state.clone(), self.state.open_stream(&peer));
-                let inbound =
-                    InboundStream { state, sink, book, peer, sequence: 1, replies, _open: open };
+                let inbound = InboundStream {
+                    state,
+                    sink,
+                    resolver,
+                    peer,
+                    sequence: 1,
+                    replies,
+                    _open: open,
+                };
                 let closing = self.state.closing();
                 inbound.deliver(first.messages);
                 tokio::spawn(inbound.receive(frames, closing));
@@ -272,7 +280,7 @@ impl Peer for PeerService {
                 refuse(*refusal);
             }
         }
-        Ok(Response::new(ReceiverStream::new(answer)))
+        Ok(Response::new(ReceiverStream::new(response)))
     }
 
     async fn probe(
@@ -286,7 +294,7 @@ impl Peer for PeerService {
             BootstrapState::Promised(promise) => (None, promise.encode()),
             BootstrapState::Member(cluster) => (Some(cluster), Vec::new()),
         };
-        let answer = ProbeResponse {
+        let response = ProbeResponse {
             cluster_id: peers::wire_cluster(cluster),
             founder: Some(wire_founder(&local.founder())),
             bootstrap_expect: local.bootstrap_expect,
@@ -298,9 +306,9 @@ impl Peer for PeerService {
         let asking = request.founder.map(|founder| self.state.parse_store(&founder.store_id));
         let proof = asking.and_then(Result::ok).map(|to| {
             let statement = Statement::new(Purpose::Probed, to, &request.challenge);
-            local.credentials.prove_secret(&statement.with_probe(&answer), &request.challenge)
+            local.credentials.prove_secret(&statement.with_probe(&response), &request.challenge)
         });
-        Ok(Response::new(ProbeResponse { proof, ..answer }))
+        Ok(Response::new(ProbeResponse { proof, ..response }))
     }
 
     async fn promise(
@@ -308,7 +316,7 @@ impl Peer for PeerService {
         request: Request<PromiseRequest>,
     ) -> Result<Response<PromiseResponse>, Status> {
         let PromiseRequest { promise, proof } = request.into_inner();
-        let answer = match self.change_genesis(
+        let response = match self.change_genesis(
             Purpose::Promise,
             &promise,
             proof,
@@ -317,7 +325,7 @@ impl Peer for PeerService {
             Ok(store_id) => promise_response::Answer::Promised(Promised { store_id }),
             Err(refusal) => promise_response::Answer::Refusal(*refusal),
         };
-        Ok(Response::new(PromiseResponse { answer: Some(answer) }))
+        Ok(Response::new(PromiseResponse { answer: Some(response) }))
     }
 
     async fn adopt(
@@ -325,19 +333,20 @@ impl Peer for PeerService {
         request: Request<AdoptRequest>,
     ) -> Result<Response<AdoptResponse>, Status> {
         let AdoptRequest { promise, proof } = request.into_inner();
-        let answer = match self.change_genesis(Purpose::Adopt, &promise, proof, PeerState::adopt)? {
-            Ok(store_id) => adopt_response::Answer::Adopted(Adopted { store_id }),
-            Err(refusal) => adopt_response::Answer::Refusal(*refusal),
-        };
-        Ok(Response::new(AdoptResponse { answer: Some(answer) }))
+        let response =
+            match self.change_genesis(Purpose::Adopt, &promise, proof, PeerState::adopt)? {
+                Ok(store_id) => adopt_response::Answer::Adopted(Adopted { store_id }),
+                Err(refusal) => adopt_response::Answer::Refusal(*refusal),
+            };
+        Ok(Response::new(AdoptResponse { answer: Some(response) }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let answer = match self.register(request.into_inner()).await {
+        let response = match self.register(request.into_inner()).await {
             Ok(joined) => join_response::Answer::Joined(joined),
             Err(refusal) => join_response::Answer::Refusal(*refusal),
         };
-        Ok(Response::new(JoinResponse { answer: Some(answer) }))
+        Ok(Response::new(JoinResponse { answer: Some(response) }))
     }
 
     async fn directory(
@@ -400,7 +409,7 @@ impl Stream for ClosableStream {
 struct InboundStream {
     state: Arc<PeerState>,
     sink: Arc<dyn crate::membership::FrameSink>,
-    book: Arc<dyn crate::membership::AddressBook>,
+    resolver: Arc<dyn crate::membership::PeerResolver>,
     peer: AuthenticatedPeer,
     sequence: u64,
     replies: mpsc::Sender<Result<FrameReply, Status>>,
@@ -451,7 +460,7 @@ impl InboundStream {
         if frame.messages.len() > FRAME_MESSAGES_MAX {
             return malformed("frame has too many messages");
         }
-        self.state.check_still(&self.peer, &*self.book)
+        self.state.check_still(&self.peer, &*self.resolver)
     }
 
     /// Delivers all messages of a frame to the shards in one batch.

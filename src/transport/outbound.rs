@@ -28,7 +28,7 @@ use super::queue::{LaneQueue, PushOutcome, first_frame};
 use crate::lifecycle::tasks::keep_running;
 use crate::membership::metrics::add;
 use crate::membership::proof::{Purpose, draw_challenge};
-use crate::membership::{AddressBook, FrameSink, MESSAGE_BYTES_MAX, Membership, PeerState};
+use crate::membership::{FrameSink, MESSAGE_BYTES_MAX, Membership, PeerResolver, PeerState};
 
 /// Timeout for connecting, and for the handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,7 +87,7 @@ fn reason_name(refusal: &Refusal) -> &'static str {
 /// State shared by the tasks of all lanes.
 struct TransportState {
     state: Arc<PeerState>,
-    book: Arc<dyn AddressBook>,
+    resolver: Arc<dyn PeerResolver>,
     sink: OnceLock<Arc<dyn FrameSink>>,
     limits: TransportLimits,
     clock: Instant,
@@ -113,12 +113,12 @@ impl Transport {
     /// Creates a transport without connections. Must be called within a runtime, which will run its tasks.
     pub fn new(
         state: &Arc<PeerState>,
-        book: Arc<dyn AddressBook>,
+        resolver: Arc<dyn PeerResolver>,
         limits: TransportLimits,
     ) -> Arc<Transport> {
         let shared = Arc::new(TransportState {
             state: state.clone(),
-            book,
+            resolver,
             sink: OnceLock::new(),
             limits,
             clock: Instant::now(),
@@ -139,9 +139,11 @@ impl Transport {
     }
 
     /// False for a node without a known address. Nothing is queued for it, as there is nowhere to send it.
-    fn has_place(&self, node: NodeId) -> bool {
+    fn has_slot(&self, node: NodeId) -> bool {
         let is_known = |lane| self.lanes.read().contains_key(&(node, lane));
-        is_known(Lane::Data) || is_known(Lane::Control) || self.shared.book.address(node).is_some()
+        is_known(Lane::Data)
+            || is_known(Lane::Control)
+            || self.shared.resolver.address(node).is_some()
     }
 
     /// The queue of a lane. Its task is spawned on first use.
@@ -171,18 +173,18 @@ impl Outbox for Transport {
         let metrics = self.shared.state.metrics();
         for OutMessage { node, lane, message } in messages {
             let known = touched.iter().position(|one| (one.0, one.1) == (node, lane));
-            if known.is_none() && !self.has_place(node) {
+            if known.is_none() && !self.has_slot(node) {
                 add(&metrics.dropped_unsent, 1);
                 if !lost.contains(&node) {
                     lost.push(node);
                 }
                 continue;
             }
-            let place = known.unwrap_or_else(|| {
+            let index = known.unwrap_or_else(|| {
                 touched.push((node, lane, self.queue(node, lane)));
                 touched.len() - 1
             });
-            let PushOutcome::Dropped { first } = touched[place].2.push(message) else { continue };
+            let PushOutcome::Dropped { first } = touched[index].2.push(message) else { continue };
             match lane {
                 Lane::Data => add(&metrics.dropped_data, 1),
                 Lane::Control => add(&metrics.dropped_control, 1),
@@ -259,7 +261,7 @@ impl LaneTask {
             self.lose(&error, is_reported);
             is_reported = true;
             if let LinkError::Refused(refusal) = &error {
-                self.shared.state.turned_away(refusal);
+                self.shared.state.handle_rejection(refusal);
             }
             let limits = &self.shared.limits;
             let pause = backoff(failures, limits.backoff_min, limits.backoff_max);
@@ -273,13 +275,13 @@ impl LaneTask {
 
     /// Performs the handshake and opens a stream that drains the queue.
     async fn connect(&self) -> Result<tonic::Streaming<FrameReply>, LinkError> {
-        let address = self.shared.book.address(self.node).ok_or(LinkError::NoAddress)?;
+        let address = self.shared.resolver.address(self.node).ok_or(LinkError::NoAddress)?;
         let connected = self.connect_to(&address).await;
         let is_there = match &connected {
             Ok(_) => true,
             Err(LinkError::Refused(refusal)) => {
                 let store = StoreId::from_slice(&refusal.store_id);
-                store.map(Membership::Member) == Some(self.shared.book.membership(self.node))
+                store.map(Membership::Member) == Some(self.shared.resolver.membership(self.node))
             }
             Err(_) => false,
         };
@@ -308,18 +310,18 @@ impl LaneTask {
     /// Performs the handshake and authenticates the peer. Returns this node's identity, which is also valid for the
     /// stream.
     async fn hello(&self, client: &mut PeerClient<Channel>) -> Result<PeerIdentity, LinkError> {
-        let TransportState { state, book, .. } = &*self.shared;
+        let TransportState { state, resolver, .. } = &*self.shared;
         let probed = client.probe(ProbeRequest::default()).await?.into_inner();
         // The proof is addressed to the store in the metadata, whichever node responds.
-        let to = match book.membership(self.node) {
+        let to = match resolver.membership(self.node) {
             Membership::Member(store) => store,
             _ => return Err(LinkError::NoAddress),
         };
         let asked = Instant::now();
         let introduced = send_handshake(state, client, self.wire_lane(), to, &probed.challenge);
-        let (own, answer, challenge) = introduced.await?;
+        let (own, response, challenge) = introduced.await?;
         let round_trip_ns = u64::try_from(asked.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        let identity = match answer.answer {
+        let identity = match response.answer {
             Some(hello_response::Answer::Identity(identity)) => identity,
             Some(hello_response::Answer::Refusal(refusal)) => {
                 return Err(LinkError::Refused(Box::new(refusal)));
@@ -329,7 +331,7 @@ impl LaneTask {
                 return Err(LinkError::Distrusted(state.refusal(reason, "empty response")));
             }
         };
-        let checked = state.check_answer(&identity, &challenge, &**book);
+        let checked = state.check_handshake_response(&identity, &challenge, &**resolver);
         let peer = checked.map_err(LinkError::Distrusted)?;
         state.accepted_by(&peer);
         let node = peer.node();
@@ -337,8 +339,8 @@ impl LaneTask {
             return Err(LinkError::OtherNode(node));
         }
         // Before any message, so that a node that gets elected has compared its clock with those of its voters.
-        state.clocks().note(node, answer.wall_ns, round_trip_ns);
-        state.disks().note(node, answer.disk);
+        state.clocks().note(node, response.wall_ns, round_trip_ns);
+        state.disks().note(node, response.disk);
         Ok(own)
     }
 

@@ -152,19 +152,19 @@ impl FrameSink for TestSink {
     }
 }
 
-/// An address book that the test fills.
+/// A resolver that the test fills.
 #[derive(Default)]
-pub(crate) struct TestBook {
+pub(crate) struct TestResolver {
     nodes: Mutex<BTreeMap<NodeId, (String, Option<Membership>)>>,
 }
 
-impl TestBook {
+impl TestResolver {
     pub(crate) fn set(&self, node: NodeId, address: &str, membership: Membership) {
         self.nodes.lock().insert(node, (address.to_owned(), Some(membership)));
     }
 }
 
-impl AddressBook for TestBook {
+impl PeerResolver for TestResolver {
     fn address(&self, node: NodeId) -> Option<String> {
         self.nodes.lock().get(&node).map(|(address, _)| address.clone())
     }
@@ -248,7 +248,7 @@ pub(crate) struct TestNode {
     pub(crate) state: Arc<PeerState>,
     pub(crate) rows: Arc<MemoryRows>,
     pub(crate) sink: Arc<TestSink>,
-    pub(crate) book: Arc<TestBook>,
+    pub(crate) resolver: Arc<TestResolver>,
     pub(crate) directory: Arc<TestDirectory>,
     server: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
@@ -270,15 +270,15 @@ impl TestNode {
         };
         let state = PeerState::open(rows.clone(), local).expect("opens");
         let server = Some(listen(&state, listener));
-        let (sink, book, directory) = (TestSink::new(), Arc::default(), Arc::default());
-        TestNode { address, state, rows, sink, book, directory, server }
+        let (sink, resolver, directory) = (TestSink::new(), Arc::default(), Arc::default());
+        TestNode { address, state, rows, sink, resolver, directory, server }
     }
 
     /// Lets the service accept messages and serve the cluster metadata.
     pub(crate) fn serve(&self) {
         self.state.serve(PeerServices {
             sink: self.sink.clone(),
-            book: self.book.clone(),
+            resolver: self.resolver.clone(),
             directory: self.directory.clone(),
         });
     }
@@ -292,8 +292,8 @@ impl TestNode {
     pub(crate) async fn greet(&self, identity: PeerIdentity) -> Option<RefusalReason> {
         let lane = internal::Lane::Data.into();
         let request = HelloRequest { identity: Some(identity), lane, challenge: Vec::new() };
-        let answer = self.client().await.hello(request).await.expect("answers").into_inner();
-        match answer.answer.expect("an answer") {
+        let response = self.client().await.hello(request).await.expect("answers").into_inner();
+        match response.answer.expect("an answer") {
             hello_response::Answer::Refusal(refusal) => Some(refusal.reason()),
             hello_response::Answer::Identity(_) => None,
         }
@@ -305,7 +305,7 @@ impl TestNode {
         state: &Arc<PeerState>,
         limits: TransportLimits,
     ) -> Arc<Transport> {
-        let transport = Transport::new(state, self.book.clone(), limits);
+        let transport = Transport::new(state, self.resolver.clone(), limits);
         transport.attach(self.sink.clone());
         transport
     }
@@ -375,7 +375,7 @@ pub(crate) async fn pair() -> (TestNode, TestNode) {
     assert_eq!(second.state.take_promise(&promise).expect("writes"), Ok(()));
     for node in [&first, &second] {
         assert_eq!(node.state.adopt(&promise).expect("writes"), Ok(()));
-        introduce(&node.book, &first, &second);
+        introduce(&node.resolver, &first, &second);
         node.serve();
     }
     // Each has the other as its only voter, so that a single rejection is a quorum.
@@ -416,21 +416,22 @@ pub(crate) async fn introduction(
     state: &PeerState,
     change: impl FnOnce(&mut PeerIdentity),
 ) -> PeerIdentity {
-    let answer = to.client().await.probe(internal::ProbeRequest::default()).await.expect("answers");
+    let response =
+        to.client().await.probe(internal::ProbeRequest::default()).await.expect("answers");
     let mut identity = state.identity();
     change(&mut identity);
     state.prove(
         identity,
         Purpose::Introduce,
         to.state.local().store,
-        &answer.into_inner().challenge,
+        &response.into_inner().challenge,
     )
 }
 
-/// Adds both nodes to an address book.
-fn introduce(book: &TestBook, first: &TestNode, second: &TestNode) {
+/// Adds both nodes to a resolver.
+fn introduce(resolver: &TestResolver, first: &TestNode, second: &TestNode) {
     for (number, node) in [(1, first), (2, second)] {
         let store = node.state.local().store;
-        book.set(NodeId(number), &node.address, Membership::Member(store));
+        resolver.set(NodeId(number), &node.address, Membership::Member(store));
     }
 }

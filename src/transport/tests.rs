@@ -139,7 +139,7 @@ async fn full_data_queue_drops_data_but_not_control_messages() {
     // Accepts connections but never responds, so that everything stays queued.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = silent.local_addr().expect("bound").to_string();
-    first.book.set(NodeId(2), &address, Membership::Member(second.state.local().store));
+    first.resolver.set(NodeId(2), &address, Membership::Member(second.state.local().store));
     let small = TransportLimits { data_bytes_max: 10_000, ..limits() };
     let transport = first.transport(&first.state, small);
     for number in 0..20 {
@@ -161,7 +161,7 @@ async fn handshake_rejects_node_of_another_cluster() {
     unknown_peer.state.propose(&promise).expect("writes");
     assert_eq!(unknown_peer.state.adopt(&promise).expect("writes"), Ok(()));
     let store = second.state.local().store;
-    unknown_peer.book.set(NodeId(2), &second.address, Membership::Member(store));
+    unknown_peer.resolver.set(NodeId(2), &second.address, Membership::Member(store));
     let introduced = introduction(&second, &unknown_peer.state, |_| ()).await;
     assert_eq!(second.greet(introduced).await, Some(RefusalReason::OtherCluster));
 
@@ -176,8 +176,8 @@ async fn handshake_rejects_node_of_another_cluster() {
     let store = unknown_peer.state.local().store;
     let first = queue::first_frame(store, internal::Lane::Data, identity);
     let first = Frame { sequence: 1, ..first };
-    let answer = second.client().await.exchange(tokio_stream::once(first)).await;
-    let reply = answer.expect("opens").into_inner().message().await.expect("answers");
+    let response = second.client().await.exchange(tokio_stream::once(first)).await;
+    let reply = response.expect("opens").into_inner().message().await.expect("answers");
     let refused = reply.expect("a reply").refusal.expect("a refusal");
     assert_eq!(refused.reason(), RefusalReason::OtherCluster);
     assert_eq!(refused.cluster_id, [0xcc; 16]);
@@ -202,7 +202,7 @@ async fn handshake_checks_each_identity_field() {
         let changed = introduction(&second, &first.state, change).await;
         assert_eq!(second.greet(changed).await, Some(reason));
     }
-    second.book.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
+    second.resolver.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
     assert_eq!(second.greet(own).await, Some(RefusalReason::Removed));
 }
 
@@ -253,7 +253,7 @@ async fn stream_of_unknown_node_is_rejected_until_its_key_is_known() {
     joined.state.join(NodeId(3), genesis).expect("writes");
     let greet = async || second.greet(introduction(&second, &joined.state, |_| ()).await).await;
     assert_eq!(greet().await, Some(RefusalReason::Unspecified));
-    second.book.set(NodeId(3), &joined.address, Membership::Member(joined.state.local().store));
+    second.resolver.set(NodeId(3), &joined.address, Membership::Member(joined.state.local().store));
     assert_eq!(greet().await, None);
 }
 

@@ -251,13 +251,16 @@ fn tombstones_are_listed_by_node() {
 #[test]
 fn authorization_counts_as_enabled_until_known_disabled() {
     let directory = Directory::new(VaultScope::All);
-    assert!(directory.is_open() && directory.is_settled());
+    assert!(directory.is_authorization_disabled() && directory.is_settled());
     directory.expect_changes();
-    assert!(!directory.is_open(), "it may have been closed while the node was away");
+    assert!(
+        !directory.is_authorization_disabled(),
+        "it may have been closed while the node was away"
+    );
     directory.settle();
-    assert!(directory.is_open());
-    directory.expect_closed();
-    assert!(!directory.is_open(), "it was when the node last ran");
+    assert!(directory.is_authorization_disabled());
+    directory.assume_authorization_enabled();
+    assert!(!directory.is_authorization_disabled(), "it was when the node last ran");
     let cluster = ClusterEntity { id: ClusterId([7; 16]), domain: "d".into(), feature_level: 3 };
     let value = |value: Option<Vec<u8>>, key: &str| EntityChange { key: key.into(), value };
     let mut revision = 0;
@@ -265,7 +268,7 @@ fn authorization_counts_as_enabled_until_known_disabled() {
         revision += 1;
         let delta = Delta { base: revision - 1, revision, changes: vec![change] };
         assert_eq!(directory.apply_delta(&delta), Ok(true));
-        directory.is_open()
+        directory.is_authorization_disabled()
     };
     assert!(!learn(value(Some(Vec::new()), "sequence/node")), "nothing of the cluster yet");
     assert!(learn(value(Some(cluster.encode()), CLUSTER_KEY)), "it was opened meanwhile");

@@ -98,7 +98,7 @@ impl Directory {
     /// Copies the authorization mode into the atomic flag that every request reads.
     fn note_access(&self, tables: &Tables) {
         if tables.cluster.is_some() {
-            self.is_closed.store(tables.access.is_closed(), Ordering::Relaxed);
+            self.is_authorization_enabled.store(tables.access.is_enforced(), Ordering::Relaxed);
         }
     }
 
@@ -170,8 +170,8 @@ impl Tables {
                 TypedChange::Grant(key, grant) => {
                     Arc::make_mut(&mut self.access).set_grant(key, grant);
                 }
-                TypedChange::Closed(is_closed) => {
-                    Arc::make_mut(&mut self.access).set_closed(is_closed);
+                TypedChange::AuthorizationEnabled(is_enforced) => {
+                    Arc::make_mut(&mut self.access).set_enforced(is_enforced);
                 }
                 TypedChange::Vault(vault, entity) => vaults.change(revision, vault, entity),
                 TypedChange::Pending(vault, true) => {
@@ -180,7 +180,7 @@ impl Tables {
                 TypedChange::Pending(vault, false) => {
                     self.pending.remove(&vault);
                 }
-                TypedChange::HandOver(shard, record) => set(&mut self.hand_overs, shard, record),
+                TypedChange::HandOver(shard, record) => set(&mut self.vault_moves, shard, record),
                 TypedChange::ShardVaults(shard, count) => set(&mut self.shard_vaults, shard, count),
                 TypedChange::Recovery(shard, recovery) => {
                     set(&mut self.recoveries, shard, recovery);
@@ -262,7 +262,7 @@ enum TypedChange {
     Tombstone(ShardId, ReplicaId, Option<TombstoneEntity>),
     /// Includes the entity key, under which the grant is stored or deleted.
     Grant(String, Option<GrantEntity>),
-    Closed(bool),
+    AuthorizationEnabled(bool),
 }
 
 impl TypedChange {
@@ -329,7 +329,7 @@ impl TypedChange {
                 let own_key = |grant: &GrantEntity| grant_key(&grant.identity, grant.scope);
                 TypedChange::Grant(key.to_owned(), named(key, value, own_key)?)
             }
-            _ if key == AUTH_ENABLED_KEY => TypedChange::Closed(value.is_some()),
+            _ if key == AUTH_ENABLED_KEY => TypedChange::AuthorizationEnabled(value.is_some()),
             _ => return Ok(None),
         }))
     }

@@ -25,7 +25,7 @@ pub(crate) fn voter(replica_id: u64, node: u64) -> ShardReplica {
 
 /// A shard without a pending change and with a voter on each of these nodes.
 pub(crate) fn shard(id: u64, nodes: &[u64]) -> ShardEntity {
-    let replicas = nodes.iter().zip(0..).map(|(node, place)| voter(1000 + id * 10 + place, *node));
+    let replicas = nodes.iter().zip(0..).map(|(node, index)| voter(1000 + id * 10 + index, *node));
     ShardEntity { id: ShardId(id), epoch: 1, replicas: replicas.collect() }
 }
 

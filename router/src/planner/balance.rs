@@ -90,7 +90,7 @@ impl Draft<'_> {
         let nodes = self.layout.nodes.iter().enumerate();
         let steady = nodes.filter(|(_, node)| node.health == NodeHealth::Steady);
         let mut sources: BinaryHeap<(u64, usize)> =
-            steady.map(|(place, _)| (self.layout.load(place, measure), place)).collect();
+            steady.map(|(index, _)| (self.layout.load(index, measure), index)).collect();
         // Targets only gain load, so a source without a possible move need not be tried again.
         while let Some((_, source)) = sources.pop() {
             let Some((shard, target)) = self.find_move(measure, source) else { continue };
@@ -156,10 +156,10 @@ impl Draft<'_> {
     /// The minimum and maximum bytes of all other active nodes, including temporarily unresponsive ones.
     fn other_bytes(&self, source: usize, target: usize) -> (u64, u64) {
         let nodes = self.layout.nodes.iter().enumerate();
-        let others = nodes.filter(|(place, node)| {
-            node.state == NodeState::Active && ![source, target].contains(place)
+        let others = nodes.filter(|(index, node)| {
+            node.state == NodeState::Active && ![source, target].contains(index)
         });
-        let loads = others.map(|(place, _)| self.layout.load(place, Measure::Bytes));
+        let loads = others.map(|(index, _)| self.layout.load(index, Measure::Bytes));
         loads.fold((u64::MAX, 0), |(least, most), load| (least.min(load), most.max(load)))
     }
 

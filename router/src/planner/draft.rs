@@ -83,9 +83,9 @@ impl Draft<'_> {
     pub(super) fn replace(&mut self, shard: usize, leaving: &[usize], reason: PlanReason) {
         let urgency =
             if reason == PlanReason::Drain { Urgency::Patient } else { Urgency::Immediate };
-        let places = self.find_target_nodes(shard, leaving, leaving.len(), urgency);
-        if !places.is_empty() {
-            self.change(shard, &places, &leaving[..places.len()], reason);
+        let targets = self.find_target_nodes(shard, leaving, leaving.len(), urgency);
+        if !targets.is_empty() {
+            self.change(shard, &targets, &leaving[..targets.len()], reason);
         }
     }
 

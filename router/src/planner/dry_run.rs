@@ -87,8 +87,8 @@ fn find_remnant(
 ) -> Option<PlanBlocker> {
     let nodes: Vec<usize> = drained.iter().filter_map(|node| layout.index_of(*node)).collect();
     let has_replica = |shard: &usize| nodes.iter().any(|node| layout.has_replica(*node, *shard));
-    let place = (0..layout.shards.len()).find(has_replica)?;
-    let remnant = &layout.shards[place];
+    let index = (0..layout.shards.len()).find(has_replica)?;
+    let remnant = &layout.shards[index];
     if remnant.is_changing {
         return Some(PlanBlocker::ShardChanging { shard: remnant.id });
     }
@@ -98,7 +98,7 @@ fn find_remnant(
         }
         _ => false,
     };
-    Some(obstacles.iter().find(is_about).cloned().unwrap_or_else(|| layout.no_eligible_node(place)))
+    Some(obstacles.iter().find(is_about).cloned().unwrap_or_else(|| layout.no_eligible_node(index)))
 }
 
 fn check_factor(layout: &Layout, factor: usize) -> Result<(), PlanBlocker> {
@@ -122,11 +122,11 @@ fn check_factor(layout: &Layout, factor: usize) -> Result<(), PlanBlocker> {
 /// Marks the nodes as draining. Errors if too few nodes would remain.
 fn drain(layout: &mut Layout, drained: &BTreeSet<NodeId>) -> Result<(), PlanBlocker> {
     for &node in drained {
-        let place = layout.index_of(node).ok_or(PlanBlocker::UnknownNode { node })?;
-        if layout.nodes[place].state == NodeState::Removed {
+        let index = layout.index_of(node).ok_or(PlanBlocker::UnknownNode { node })?;
+        if layout.nodes[index].state == NodeState::Removed {
             return Err(PlanBlocker::NodeRemoved { node });
         }
-        layout.drain(place);
+        layout.drain(index);
     }
     let (left, factor) = (layout.active, layout.factor);
     if left == 0 {

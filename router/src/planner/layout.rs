@@ -247,13 +247,13 @@ impl Layout {
     }
 
     fn insert(&mut self, shard: ShardLayout) {
-        let place = self.shards.len();
+        let index = self.shards.len();
         for voter in &shard.voters {
             self.next_replica_id = self.next_replica_id.max(voter.replica_id.0 + 1);
             let node = &mut self.nodes[voter.node];
             node.bytes += shard.bytes;
             node.writes += shard.writes;
-            node.shards.push(place);
+            node.shards.push(index);
             if voter.is_incoming {
                 node.incoming += 1;
                 node.free_bytes = node.free_bytes.saturating_sub(shard.bytes);
@@ -403,28 +403,28 @@ impl Layout {
     /// Applies a change of the shard's voters. The caller must have validated it.
     pub(super) fn change(
         &mut self,
-        place: usize,
+        index: usize,
         add: &[usize],
         remove: &[usize],
         reason: PlanReason,
     ) -> ReplicaChange {
         assert_eq!(
-            self.find_refusal(place, add, remove),
+            self.find_refusal(index, add, remove),
             None,
             "the change must be able to complete"
         );
         assert!(
-            add.iter().all(|node| self.fits(*node, place)),
+            add.iter().all(|node| self.fits(*node, index)),
             "new replicas must fit on their nodes"
         );
-        if !self.shards[place].is_changing {
-            self.shards[place].old_votes = Votes::of(&self.shards[place].voters);
+        if !self.shards[index].is_changing {
+            self.shards[index].old_votes = Votes::of(&self.shards[index].voters);
         }
-        let removed = remove.iter().map(|node| self.remove_voter(place, *node)).collect();
+        let removed = remove.iter().map(|node| self.remove_voter(index, *node)).collect();
         for node in add {
-            self.add_voter(place, *node);
+            self.add_voter(index, *node);
         }
-        let shard = &mut self.shards[place];
+        let shard = &mut self.shards[index];
         assert!(!shard.voters.is_empty(), "a shard must keep at least one voter");
         let change = ReplicaChange {
             shard: shard.id,
@@ -439,8 +439,8 @@ impl Layout {
         change
     }
 
-    fn add_voter(&mut self, place: usize, node: usize) {
-        let shard = &mut self.shards[place];
+    fn add_voter(&mut self, index: usize, node: usize) {
+        let shard = &mut self.shards[index];
         let replica_id = ReplicaId(self.next_replica_id);
         self.next_replica_id += 1;
         let voter =
@@ -452,11 +452,11 @@ impl Layout {
         node.bytes += shard.bytes;
         node.writes += shard.writes;
         node.free_bytes = node.free_bytes.saturating_sub(shard.bytes);
-        node.shards.push(place);
+        node.shards.push(index);
     }
 
-    fn remove_voter(&mut self, place: usize, node: usize) -> Voter {
-        let shard = &mut self.shards[place];
+    fn remove_voter(&mut self, index: usize, node: usize) -> Voter {
+        let shard = &mut self.shards[index];
         let position = shard.voters.iter().position(|voter| voter.node == node);
         let voter = shard.voters.remove(position.expect("the removed replica must be a voter"));
         assert!(
@@ -468,13 +468,13 @@ impl Layout {
         node.incoming -= usize::from(voter.is_incoming);
         node.bytes -= shard.bytes;
         node.writes -= shard.writes;
-        node.shards.retain(|shard| *shard != place);
+        node.shards.retain(|shard| *shard != index);
         Voter { node: node.id, replica_id: voter.replica_id }
     }
 
     /// Drains a node in a dry run.
-    pub(super) fn drain(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
+    pub(super) fn drain(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
         node.state = NodeState::Draining;
         (node.is_eligible, node.is_suitable, node.is_established, node.is_leaving) =
             (false, false, false, true);

@@ -55,11 +55,11 @@ impl LeaderChoice<'_> {
             counts: zeros.clone(),
             writes: zeros,
         };
-        for (place, shard) in layout.shards.iter().enumerate() {
+        for (index, shard) in layout.shards.iter().enumerate() {
             let leads =
                 |voter: &&VoterLayout| Some(voter.node) == shard.leader && !voter.is_incoming;
             if let Some(voter) = shard.voters.iter().find(leads) {
-                choice.set(place, voter.node);
+                choice.set(index, voter.node);
             }
         }
         choice
@@ -109,8 +109,8 @@ impl LeaderChoice<'_> {
     /// the same node twice to check the current counts.
     fn is_even(&self, source: usize, target: usize) -> bool {
         let nodes = self.layout.nodes.iter().enumerate().filter(|(_, node)| node.is_eligible);
-        let counts = nodes.map(|(place, _)| {
-            self.counts[place] + u64::from(place == target) - u64::from(place == source)
+        let counts = nodes.map(|(index, _)| {
+            self.counts[index] + u64::from(index == target) - u64::from(index == source)
         });
         let (least, most) =
             counts.fold((u64::MAX, 0), |(least, most), count| (least.min(count), most.max(count)));

@@ -14,7 +14,7 @@ impl Draft<'_> {
     pub(super) fn follow_neighbors(&mut self) {
         for shard in 0..self.layout.shards.len() {
             let neighbor = self.layout.shards[shard].neighbor;
-            let neighbor = neighbor.and_then(|neighbor| self.layout.place_of(neighbor));
+            let neighbor = neighbor.and_then(|neighbor| self.layout.shard_index(neighbor));
             let Some(neighbor) = neighbor else { continue };
             let is_settled = |shard: usize| !self.layout.shards[shard].is_changing;
             if self.layout.shards[shard].is_held || !is_settled(shard) || !is_settled(neighbor) {
@@ -45,7 +45,7 @@ impl Draft<'_> {
 }
 
 impl Layout {
-    fn place_of(&self, shard: ShardId) -> Option<usize> {
+    fn shard_index(&self, shard: ShardId) -> Option<usize> {
         self.shards.binary_search_by_key(&shard, |one| one.id).ok()
     }
 
@@ -73,8 +73,8 @@ pub fn check_nodes(
 ) -> Result<(), PlanBlocker> {
     let mut layout = Layout::new(view);
     layout.settle();
-    let Some(target) = layout.place_of(target) else { return Ok(()) };
-    let here = layout.place_of(source).map_or(Vec::new(), |source| layout.voting_nodes(source));
+    let Some(target) = layout.shard_index(target) else { return Ok(()) };
+    let here = layout.shard_index(source).map_or(Vec::new(), |source| layout.voting_nodes(source));
     let there = layout.voting_nodes(target);
     let mut coming = there.iter().filter(|node| !here.contains(node));
     let obstacle =

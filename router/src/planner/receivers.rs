@@ -107,7 +107,7 @@ impl Receivers {
         };
         let fits = |node: usize| !chosen.contains(&node) && layout.fits(node, shard);
         let is_system = layout.shards[shard].id == ShardId::SYSTEM;
-        let places = self.free.iter().enumerate().filter_map(|(zone, nodes)| {
+        let targets = self.free.iter().enumerate().filter_map(|(zone, nodes)| {
             let mut nodes = nodes.iter().copied().filter(|(_, node)| fits(*node));
             // Prefer low node IDs for `_system`, because a scale-down removes the pods with the highest ordinals first.
             let (load, node) = match is_system {
@@ -116,7 +116,7 @@ impl Receivers {
             }?;
             Some((zone_peers(zone), load, node))
         });
-        let best = places.min();
+        let best = targets.min();
         let is_worth_waiting = |zone: usize| match (best, urgency) {
             (None, _) => true,
             (Some(_), Urgency::Immediate) => false,

@@ -31,7 +31,7 @@ impl Draft<'_> {
     fn unchanged_shards(&self, is_meant: impl Fn(&ShardLayout) -> bool) -> Vec<usize> {
         let shards = self.layout.shards.iter().enumerate();
         let unchanged = shards.filter(|(_, shard)| !shard.is_changing && is_meant(shard));
-        unchanged.map(|(place, _)| place).collect()
+        unchanged.map(|(index, _)| index).collect()
     }
 
     fn nodes_of(&self, shard: usize, is_meant: impl Fn(&VoterLayout) -> bool) -> Vec<usize> {
@@ -103,10 +103,10 @@ impl Draft<'_> {
             if count >= least {
                 continue;
             }
-            let places = self.find_target_nodes(shard, &[], least - count, Urgency::Immediate);
-            let reachable = odd_up_to(count + places.len());
+            let targets = self.find_target_nodes(shard, &[], least - count, Urgency::Immediate);
+            let reachable = odd_up_to(count + targets.len());
             if reachable > count {
-                self.change(shard, &places[..reachable - count], &[], PlanReason::FewVoters);
+                self.change(shard, &targets[..reachable - count], &[], PlanReason::FewVoters);
             }
         }
     }
@@ -188,9 +188,9 @@ impl Draft<'_> {
             let (shard, threshold) = (ShardId::SYSTEM, usize::from(threshold));
             self.note(PlanBlocker::FixedThreshold { shard, voters: 2, threshold });
         } else {
-            let places = self.find_target_nodes(shard, &[], 1, Urgency::Patient);
-            if !places.is_empty() {
-                self.change(shard, &places, &[], PlanReason::Drain);
+            let targets = self.find_target_nodes(shard, &[], 1, Urgency::Patient);
+            if !targets.is_empty() {
+                self.change(shard, &targets, &[], PlanReason::Drain);
             }
         }
     }

@@ -68,14 +68,14 @@ fn readiness_after_disk_replacement_waits_for_last_voter() {
         let plan = plan_replacements(&cluster.nodes, &arcs(&cluster.shards));
         assert!(!plan.is_empty());
         for one in plan {
-            let place = usize::try_from(one.shard.0).expect("few");
+            let index = usize::try_from(one.shard.0).expect("few");
             let id = ReplicaId(2000 + one.shard.0);
-            replace(&mut cluster.shards[place], one.old, one.node, id);
+            replace(&mut cluster.shards[index], one.old, one.node, id);
             cluster.replicas.insert(one.shard, ReplicaProgress::NeedsSnapshot);
             assert_eq!(cluster.report(1), (left, true), "it is on its way");
             cluster.replicas.insert(one.shard, ReplicaProgress::Level);
             assert_eq!(cluster.report(1), (left, true), "it has no vote yet");
-            finish(&mut cluster.shards[place]);
+            finish(&mut cluster.shards[index]);
             left -= 1;
             assert_eq!(cluster.report(1), (left, left > 0));
         }

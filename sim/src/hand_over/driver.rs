@@ -1,6 +1,6 @@
 //! The ownership transfer driver, run by each node that believes it leads `_system`.
 //!
-//! Follows the same order as `src/cluster/hand_over/drive.rs`: release, confirm, decide, adopt, end. A driver starts
+//! Follows the same order as `src/cluster/vault_move/drive.rs`: release, confirm, decide, adopt, end. A driver starts
 //! from the records in its node's replica, which may be stale, and its process may crash after any step. A shard adopts
 //! a vault only after `_system` has assigned it.
 

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use super::leaders::LeaderStream;
 use super::namespaces::{namespaces_to_list, wire_namespace};
 use super::not_offered;
-use super::vaults::{WHOLE_ANSWER_BYTES_MAX, node_name};
+use super::vaults::{UNPAGED_RESPONSE_BYTES_MAX, node_name};
 use crate::api::service::{Api, methods};
 use crate::context::NodeContext;
 use crate::error::Failure;
@@ -75,8 +75,8 @@ impl Api {
             }
         });
         let (members, leader_id) = (members.collect(), leader.map_or(0, |leader| leader.0));
-        let answer = v1::GetClusterInfoResponse { members, leader_id, term };
-        Ok(call.answer(ShardId::SYSTEM, answer))
+        let response = v1::GetClusterInfoResponse { members, leader_id, term };
+        Ok(call.respond(ShardId::SYSTEM, response))
     }
 
     /// Works in every lifecycle stage.
@@ -114,8 +114,8 @@ impl Api {
             let node_id = Some(v1::NodeId { id: node_name(&call.context, node.id) });
             v1::PeerInfo { node_id, addresses: vec![host], grpc_port, last_seen: None }
         });
-        let answer = v1::GetPeersResponse { peers: peers.collect(), system_version };
-        Ok(call.answer(ShardId::SYSTEM, answer))
+        let response = v1::GetPeersResponse { peers: peers.collect(), system_version };
+        Ok(call.respond(ShardId::SYSTEM, response))
     }
 
     pub(crate) async fn get_system_state(
@@ -125,26 +125,26 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         // Read first: data read later may be newer, and is then reported again next time.
         let version = call.context.directory.revision();
-        let mut answer = v1::GetSystemStateResponse { version, ..Default::default() };
+        let mut response = v1::GetSystemStateResponse { version, ..Default::default() };
         if version <= message.if_version_greater_than {
-            return Ok(call.answer(ShardId::SYSTEM, answer));
+            return Ok(call.respond(ShardId::SYSTEM, response));
         }
         let system = call.context.directory.copy.shard(ShardId::SYSTEM);
         let nodes = call.context.directory.members();
-        answer.nodes = nodes.iter().map(|node| wire_node(system.as_deref(), node)).collect();
+        response.nodes = nodes.iter().map(|node| wire_node(system.as_deref(), node)).collect();
         let first = NamespaceId(0);
         let namespaces = namespaces_to_list(&call.context, false, first, PAGE_ITEMS_MAX + 1);
         if namespaces.len() > PAGE_ITEMS_MAX {
             let max = PAGE_ITEMS_MAX as u64;
-            return Err(Failure::AnswerTooLarge { limit: "page_items_max", max });
+            return Err(Failure::ResponseTooLarge { limit: "page_items_max", max });
         }
         let namespaces = namespaces.iter().map(|one| registry(wire_namespace(&call.context, one)));
-        answer.namespaces = namespaces.collect();
-        if answer.encoded_len() > WHOLE_ANSWER_BYTES_MAX {
-            let max = WHOLE_ANSWER_BYTES_MAX as u64;
-            return Err(Failure::AnswerTooLarge { limit: "unpaged_bytes_max", max });
+        response.namespaces = namespaces.collect();
+        if response.encoded_len() > UNPAGED_RESPONSE_BYTES_MAX {
+            let max = UNPAGED_RESPONSE_BYTES_MAX as u64;
+            return Err(Failure::ResponseTooLarge { limit: "unpaged_bytes_max", max });
         }
-        Ok(call.answer(ShardId::SYSTEM, answer))
+        Ok(call.respond(ShardId::SYSTEM, response))
     }
 }
 

@@ -38,7 +38,7 @@ impl Api {
         }
         let command = SystemCommand::DeleteVault(DeleteVault { vault });
         let local = async |owner| {
-            let deleted_at_ns = delete_here(&call, owner, &command).await?;
+            let deleted_at_ns = delete_locally(&call, owner, &command).await?;
             Ok(v1::DeleteVaultResponse { deleted_at: Some(times::timestamp(deleted_at_ns)) })
         };
         let deleted = call.serve(method::DELETE_VAULT, VaultRef::SYSTEM, message, local).await;
@@ -53,7 +53,7 @@ impl Api {
         let namespace = writable_namespace(message.namespace_id)?;
         let command = SystemCommand::DeleteNamespace(DeleteNamespace { namespace });
         let local = async |owner| {
-            let deleted_at_ns = delete_here(&call, owner, &command).await?;
+            let deleted_at_ns = delete_locally(&call, owner, &command).await?;
             Ok(v1::DeleteNamespaceResponse { deleted_at: Some(times::timestamp(deleted_at_ns)) })
         };
         let deleted = call.serve(method::DELETE_NAMESPACE, VaultRef::SYSTEM, message, local).await;
@@ -63,7 +63,11 @@ impl Api {
 
 /// Changes the metadata, then waits until the vault's shard has applied the deletion. Returns when the deletion began,
 /// in Unix nanoseconds.
-async fn delete_here(call: &Call, owner: Owner, command: &SystemCommand) -> Result<u64, Failure> {
+async fn delete_locally(
+    call: &Call,
+    owner: Owner,
+    command: &SystemCommand,
+) -> Result<u64, Failure> {
     let (vault, deleted_at_ns) = match change_directory(call, owner, command).await? {
         SystemResult::VaultDeleting { vault, deleted_at_ns } => (vault, deleted_at_ns),
         SystemResult::NamespaceDeleting { namespace, deleted_at_ns } => {

@@ -20,7 +20,7 @@ use super::vaults::{known_shard, writable_namespace};
 use crate::api::service::Api;
 use crate::background::expiry::{Removal, StopReason};
 use crate::error::Failure;
-use crate::routing::{Call, Owner, Place, query_failure};
+use crate::routing::{Call, Destination, Owner, query_failure};
 
 /// Maximum number of vaults that one request scans concurrently, across all nodes.
 const VAULTS_AT_A_TIME: usize = 8;
@@ -72,12 +72,16 @@ impl Api {
             vault_id: Some(vault.vault.into()),
         };
         call.admit(vault, 1)?;
-        let local = |owner| self.remove_here(call, owner);
+        let local = |owner| self.remove_locally(call, owner);
         call.serve(method::FORCE_GC, vault, message, local).await
     }
 
     /// Removes expired entities from a vault that this node leads. Covers all writes acknowledged before the request.
-    async fn remove_here(&self, call: &Call, owner: Owner) -> Result<v1::ForceGcResponse, Failure> {
+    async fn remove_locally(
+        &self,
+        call: &Call,
+        owner: Owner,
+    ) -> Result<v1::ForceGcResponse, Failure> {
         // If the request was forwarded, the response must reach the forwarding node in time.
         let until = Instant::now() + in_time(call)?;
         let permit = tokio::time::timeout_at(until.into(), self.removals.acquire());
@@ -96,7 +100,7 @@ impl Api {
             why => {
                 let why = why.map(|failure| failure.to_string());
                 let unfinished = u64::from(why.is_some());
-                Ok(Tally { removed, scanned: 1, unfinished, why }.answer())
+                Ok(Tally { removed, scanned: 1, unfinished, why }.into_response())
             }
         }
     }
@@ -110,7 +114,7 @@ impl Api {
     ) -> Result<Response<v1::ForceGcResponse>, Failure> {
         let until = Instant::now() + in_time(call)?;
         // These are this node's own requests, even if the original one was forwarded.
-        let own = Arc::new(call.on_own_behalf());
+        let own = Arc::new(call.as_internal());
         let asked =
             namespace.map_or(VaultRef::SYSTEM, |id| VaultRef { namespace: id, vault: VaultId(0) });
         // Refresh the metadata to include recently created vaults, then reject an unknown or deleted namespace.
@@ -147,7 +151,7 @@ impl Api {
         while let Some(ended) = running.join_next().await {
             tally.take(Some(ended));
         }
-        Ok(call.answer(ShardId::SYSTEM, tally.answer()))
+        Ok(call.respond(ShardId::SYSTEM, tally.into_response()))
     }
 }
 
@@ -157,13 +161,13 @@ impl Tally {
     fn take(&mut self, ended: Option<Result<VaultRemoval, tokio::task::JoinError>>) {
         let Some(ended) = ended else { return };
         match ended.expect("a removal does not panic") {
-            (_, Ok(answer)) => {
-                let answer = answer.into_inner();
-                self.removed += answer.expired_count;
-                self.scanned += answer.vaults_scanned;
-                if !answer.success {
+            (_, Ok(response)) => {
+                let response = response.into_inner();
+                self.removed += response.expired_count;
+                self.scanned += response.vaults_scanned;
+                if !response.success {
                     self.unfinished += 1;
-                    self.why.get_or_insert(answer.message);
+                    self.why.get_or_insert(response.message);
                 }
             }
             // The vault was deleted after it was listed, and its entities with it.
@@ -177,7 +181,7 @@ impl Tally {
         self.why.get_or_insert_with(|| format!("vault {vault}: {failure}"));
     }
 
-    fn answer(self) -> v1::ForceGcResponse {
+    fn into_response(self) -> v1::ForceGcResponse {
         let Tally { removed, scanned, unfinished, why } = self;
         let mut message = format!("{removed} expired entities removed, {scanned} vaults scanned");
         if let Some(why) = why {
@@ -198,12 +202,14 @@ async fn forward_whole(
     call: &Call,
     message: v1::ForceGcRequest,
 ) -> Result<Response<v1::ForceGcResponse>, Failure> {
-    match call.place(VaultRef::SYSTEM, Reach::Leader, 0).await? {
-        Place::There(remote) => call
+    match call.destination(VaultRef::SYSTEM, Reach::Leader, 0).await? {
+        Destination::Remote(remote) => call
             .forward(method::FORCE_GC, remote, message)
             .await
             .map_err(|failure| failure.into_retryable("the removal is not confirmed")),
-        Place::Here(_) => Err(Failure::not_ready("the local copy of the metadata is incomplete")),
+        Destination::Local(_) => {
+            Err(Failure::not_ready("the local copy of the metadata is incomplete"))
+        }
     }
 }
 
@@ -240,12 +246,12 @@ fn kept_failure(call: &Call, owner: Owner, reason: StopReason) -> Failure {
         StopReason::Refused(refusal) => {
             call.refused(owner.shard, refusal).into_retryable("the removal is not confirmed")
         }
-        StopReason::Answered(CommandResult::WrongShard { owner_epoch }) => {
+        StopReason::Rejected(CommandResult::WrongShard { owner_epoch }) => {
             Failure::WrongShard { owner_epoch }
         }
-        StopReason::Answered(CommandResult::UnknownVault) => Failure::UnknownVault(owner.vault),
-        StopReason::Answered(CommandResult::VaultDeleted) => Failure::deleted(owner.vault),
-        StopReason::Answered(_) => {
+        StopReason::Rejected(CommandResult::UnknownVault) => Failure::UnknownVault(owner.vault),
+        StopReason::Rejected(CommandResult::VaultDeleted) => Failure::deleted(owner.vault),
+        StopReason::Rejected(_) => {
             Failure::Internal("unexpected result type for an expiry command")
         }
     }
@@ -278,25 +284,25 @@ mod tests {
     #[test]
     fn tally_reports_completed_and_unfinished_vaults() {
         let ended = |outcome| Some(Ok((VaultRef::new(3, 7), outcome)));
-        let answer = |expired_count, success| v1::ForceGcResponse {
+        let response = |expired_count, success| v1::ForceGcResponse {
             success,
             message: "half".to_owned(),
             expired_count,
             vaults_scanned: 1,
         };
         let mut tally = Tally::default();
-        tally.take(ended(Ok(Response::new(answer(4, true)))));
+        tally.take(ended(Ok(Response::new(response(4, true)))));
         tally.take(ended(Err(Failure::DeletedVault(VaultRef::new(3, 7)))));
         tally.take(None);
-        let reported = tally.answer();
+        let reported = tally.into_response();
         assert_eq!(
             (reported.success, reported.expired_count, reported.vaults_scanned),
             (true, 4, 1)
         );
         let mut tally = Tally::default();
-        tally.take(ended(Ok(Response::new(answer(2, false)))));
+        tally.take(ended(Ok(Response::new(response(2, false)))));
         tally.take(ended(Err(Failure::Overloaded)));
-        let reported = tally.answer();
+        let reported = tally.into_response();
         assert_eq!(
             (reported.success, reported.expired_count, reported.vaults_scanned),
             (false, 2, 1)

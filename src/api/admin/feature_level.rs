@@ -27,13 +27,16 @@ impl Api {
         request: Request<v1::RaiseFeatureLevelRequest>,
     ) -> Result<Response<v1::RaiseFeatureLevelResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
-        let local = |owner| raise_here(&call, owner);
+        let local = |owner| raise_locally(&call, owner);
         // The change is idempotent, so it can be forwarded and retried like a read.
         call.serve(method::RAISE_FEATURE_LEVEL, VaultRef::SYSTEM, message, local).await
     }
 }
 
-async fn raise_here(call: &Call, owner: Owner) -> Result<v1::RaiseFeatureLevelResponse, Failure> {
+async fn raise_locally(
+    call: &Call,
+    owner: Owner,
+) -> Result<v1::RaiseFeatureLevelResponse, Failure> {
     let nodes = known_levels(&call.context).await;
     let known = nodes.iter().map(|(node, level)| (node.name.as_str(), *level));
     let current = of_cluster(&call.context.directory.copy);

@@ -23,7 +23,7 @@ use super::vaults;
 use crate::api::service::Api;
 use crate::context::{Check, NodeContext, QUORUM, REPLICAS};
 use crate::error::Failure;
-use crate::listener::places::ClientAddress;
+use crate::listener::stream_permits::ClientAddress;
 use crate::routing::permit::Permit;
 use crate::routing::{leaderless_shards, query_failure};
 use crate::shards::vault_contact::VaultContact;
@@ -52,7 +52,7 @@ impl Api {
     }
 }
 
-fn answer(status: ServingStatus) -> HealthCheckResponse {
+fn status_response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
@@ -64,7 +64,7 @@ impl Health for Api {
     ) -> Result<Response<HealthCheckResponse>, Status> {
         let service = &request.get_ref().service;
         match self.serving_status(service) {
-            Some(status) => Ok(Response::new(answer(status))),
+            Some(status) => Ok(Response::new(status_response(status))),
             None => Err(Failure::UnknownService(service.clone()).into()),
         }
     }
@@ -78,18 +78,19 @@ impl Health for Api {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let place = self.acquire_watch_permit(Some(ClientAddress::of(request.extensions())))?;
+        let permit = self.acquire_watch_permit(Some(ClientAddress::of(request.extensions())))?;
         let service = request.into_inner().service;
         let api = self.clone();
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
-            let _held = place;
+            let _held = permit;
             let mut reported = None;
             let mut interval = tokio::time::interval(WATCH_INTERVAL);
             loop {
                 interval.tick().await;
                 let now = api.serving_status(&service).unwrap_or(ServingStatus::ServiceUnknown);
-                if reported.replace(now) != Some(now) && sender.send(Ok(answer(now))).await.is_err()
+                if reported.replace(now) != Some(now)
+                    && sender.send(Ok(status_response(now))).await.is_err()
                 {
                     return;
                 }

@@ -19,7 +19,7 @@ use super::vaults;
 use crate::api::service::Api;
 use crate::context::NodeContext;
 use crate::error::Failure;
-use crate::routing::{Call, Place, query_failure};
+use crate::routing::{Call, Destination, query_failure};
 use crate::signing::quarantine::Repair;
 
 impl Api {
@@ -31,14 +31,14 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         if !holds(&call.context, vault)? {
-            return match call.place(vault, Reach::AnyReplica, 0).await? {
-                Place::There(remote) => call
+            return match call.destination(vault, Reach::AnyReplica, 0).await? {
+                Destination::Remote(remote) => call
                     .forward(method::CHECK_INTEGRITY, remote, message)
                     .await
                     .map_err(|failure| {
                         failure.into_retryable("the response to the integrity check was lost")
                     }),
-                Place::Here(_) => Err(no_state()),
+                Destination::Local(_) => Err(no_state()),
             };
         }
         let Ok(permit) = self.checks.clone().try_acquire_owned() else {
@@ -60,7 +60,7 @@ impl Api {
         let report =
             checking.await.map_err(|_| Failure::Internal("the integrity check task failed"))??;
         let shard = report.row.owner;
-        Ok(call.answer(shard, answer_of(&call.context, vault, report)))
+        Ok(call.respond(shard, integrity_response(&call.context, vault, report)))
     }
 }
 
@@ -91,7 +91,11 @@ fn check_failure(error: CheckError) -> Failure {
     }
 }
 
-fn answer_of(context: &NodeContext, vault: VaultRef, report: Report) -> v1::CheckIntegrityResponse {
+fn integrity_response(
+    context: &NodeContext,
+    vault: VaultRef,
+    report: Report,
+) -> v1::CheckIntegrityResponse {
     let tip = report.row.height;
     let mut issues: Vec<v1::IntegrityIssue> = report
         .issues

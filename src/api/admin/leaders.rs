@@ -17,9 +17,9 @@ use crate::api::reads::watch::{WatchSource, in_time, open_watch, spawn_responses
 use crate::api::service::Api;
 use crate::context::NodeContext;
 use crate::error::Failure;
-use crate::listener::answer_channel::ResponseSender;
 use crate::listener::connections::Caller;
-use crate::listener::places::{ResponseStream, held};
+use crate::listener::response_channel::ResponseSender;
+use crate::listener::stream_permits::{ResponseStream, held};
 use crate::routing::{Call, Owner, relayed};
 use crate::shards::vault_contact::VaultContact;
 
@@ -114,7 +114,7 @@ impl Api {
         region(&message.region)?;
         let resolve = || Leader::of(&call.context, ShardId::SYSTEM).resolved(&call, scheme);
         match resolve() {
-            Ok(answer) => Ok(call.answer(ShardId::SYSTEM, answer)),
+            Ok(reply) => Ok(call.respond(ShardId::SYSTEM, reply)),
             // This node has no replica of `_system` or no contact with its leader, so route the request to the leader.
             Err(_) => {
                 let local = |_| std::future::ready(resolve());
@@ -137,21 +137,21 @@ impl Api {
         region(&message.region)?;
         let vault = ids::optional_vault_ref(message.namespace_id, message.vault_id)?;
         let vault = vault.unwrap_or(VaultRef::SYSTEM);
-        let place = self.watch_permit(&call, &extensions)?;
+        let permit = self.watch_permit(&call, &extensions)?;
         let scheme = Scheme::of(&extensions);
         let owner = match open_watch(method::WATCH_LEADER, &call, vault, message).await? {
-            WatchSource::Remote(answers) => {
+            WatchSource::Remote(responses) => {
                 let with_scheme =
                     move |update: Result<_, _>| update.map(|update| scheme.apply(update));
-                return Ok(answers.map(|all| held(relayed(all).map(with_scheme), place)));
+                return Ok(responses.map(|all| held(relayed(all).map(with_scheme), permit)));
             }
             WatchSource::Local { owner, .. } => owner,
         };
         let api = self.clone();
-        let follow = async move |call: Call, answers: ResponseSender<_>| {
-            api.follow_leader(&call, owner, scheme, &answers).await
+        let follow = async move |call: Call, responses: ResponseSender<_>| {
+            api.follow_leader(&call, owner, scheme, &responses).await
         };
-        Ok(call.answer(owner.shard, held(spawn_responses(&call, &extensions, follow), place)))
+        Ok(call.respond(owner.shard, held(spawn_responses(&call, &extensions, follow), permit)))
     }
 
     /// Sends until the client disconnects or stops reading, the vault moves away, quorum contact is lost, or the node
@@ -161,7 +161,7 @@ impl Api {
         call: &Call,
         owner: Owner,
         scheme: Scheme,
-        answers: &ResponseSender<v1::LeaderUpdate>,
+        responses: &ResponseSender<v1::LeaderUpdate>,
     ) -> Result<(), Failure> {
         let mut drained = pin!(self.slot.drained());
         let mut changes = call.context.signing.access.leader_changes.subscribe();
@@ -175,14 +175,14 @@ impl Api {
             }
             let leader = Leader::of(&call.context, owner.shard);
             if sent.is_replaced_by(leader) && (contact.is_fresh() || leader.node.is_none()) {
-                let report = answers.count(Ok(leader.report(call, scheme)));
-                if !in_time(answers.send(report), 0).await? {
+                let report = responses.count(Ok(leader.report(call, scheme)));
+                if !in_time(responses.send(report), 0).await? {
                     return Ok(());
                 }
                 sent = leader;
             }
             tokio::select! {
-                () = answers.closed() => return Ok(()),
+                () = responses.closed() => return Ok(()),
                 () = &mut drained => return Err(Failure::Draining),
                 // The sender lives as long as the node.
                 _ = changes.changed() => {}

@@ -57,7 +57,7 @@ impl Api {
         if entity.state != NamespaceState::Active {
             return Err(Failure::DeletedNamespace);
         }
-        Ok(call.answer(ShardId::SYSTEM, wire_namespace(&call.context, &entity)))
+        Ok(call.respond(ShardId::SYSTEM, wire_namespace(&call.context, &entity)))
     }
 
     pub(crate) async fn list_namespaces(
@@ -91,8 +91,8 @@ impl Api {
             let cursor = PageCursor { height: 0, time_seconds: 0, after };
             self.tokens(&call.context).seal_bytes(&query, &cursor)
         });
-        let answer = v1::ListNamespacesResponse { namespaces, next_page_token };
-        Ok(call.answer(ShardId::SYSTEM, answer))
+        let response = v1::ListNamespacesResponse { namespaces, next_page_token };
+        Ok(call.respond(ShardId::SYSTEM, response))
     }
 }
 
@@ -155,7 +155,7 @@ pub(super) async fn make_namespace(
     else {
         return Err(Failure::Internal("unexpected result type for creating a namespace"));
     };
-    let _ = call.on_own_behalf().place(VaultRef::new(namespace.0, 0), Reach::Leader, 0).await;
+    let _ = call.as_internal().destination(VaultRef::new(namespace.0, 0), Reach::Leader, 0).await;
     Ok(v1::CreateNamespaceResponse {
         namespace_id: Some(namespace.into()),
         shard_id: Some(shard.into()),

@@ -43,8 +43,8 @@ methods! {
             let id = organization(message.slug)?;
             Ok(v1::GetNamespaceRequest { lookup: Some(Lookup::NamespaceId(id.into())) })
         };
-        let answer = self.get_namespace(translated(request, older)?).await?;
-        Ok(answer.map(v1::GetOrganizationResponse::from))
+        let response = self.get_namespace(translated(request, older)?).await?;
+        Ok(response.map(v1::GetOrganizationResponse::from))
     }
 
     async fn list_organizations(
@@ -55,8 +55,8 @@ methods! {
             let v1::ListOrganizationsRequest { page_token, page_size, .. } = message;
             Ok(v1::ListNamespacesRequest { page_token, page_size, include_deleted: false })
         };
-        let answer = self.list_namespaces(translated(request, older)?).await?;
-        Ok(answer.map(|page| {
+        let response = self.list_namespaces(translated(request, older)?).await?;
+        Ok(response.map(|page| {
             let organizations = page.namespaces.into_iter().map(v1::GetOrganizationResponse::from);
             let next_page_token = page.next_page_token;
             v1::ListOrganizationsResponse {
@@ -74,10 +74,10 @@ methods! {
             let id = organization(message.slug)?;
             Ok(v1::DeleteNamespaceRequest { namespace_id: Some(id.into()) })
         };
-        let answer = self.delete_namespace(translated(request, older)?).await?;
+        let response = self.delete_namespace(translated(request, older)?).await?;
         let kept = self.slot.get()?.config.deleted_retention;
         let retention_days = retention_days(kept);
-        Ok(answer.map(|deleted| v1::DeleteOrganizationResponse {
+        Ok(response.map(|deleted| v1::DeleteOrganizationResponse {
             deleted_at: deleted.deleted_at,
             retention_days,
         }))

@@ -21,10 +21,10 @@ use tonic::{Request, Response};
 use crate::api::reads::page_token::{PageCursor, PageTokens, Query};
 use crate::api::service::Api;
 use crate::cluster::feature_level::of_cluster;
-use crate::cluster::hand_over::stalled_vaults;
+use crate::cluster::vault_move::stalled_vaults;
 use crate::context::{NodeContext, Stage};
 use crate::error::Failure;
-use crate::limits::latest::Latest;
+use crate::limits::single_flight::SingleFlight;
 use crate::routing::{Deadline, ResponseLimit, fitting_items};
 
 /// Connect timeout of the reachability probe.
@@ -161,7 +161,7 @@ fn placements(context: &NodeContext) -> Vec<v1::ShardPlacement> {
             let stalled =
                 |_| stalled_vaults(&context.reader, shard.id, context.shards.now().wall_ns);
             placement.stalled_vaults =
-                directory.hand_over(shard.id).and_then(stalled).unwrap_or(0) as u64;
+                directory.vault_move(shard.id).and_then(stalled).unwrap_or(0) as u64;
         }
         placement
     });
@@ -270,7 +270,10 @@ fn learners(context: &NodeContext, shard: ShardId) -> Vec<u64> {
 }
 
 /// Every node in the metadata, and whether it accepts a connection now.
-async fn known_nodes(context: &NodeContext, reached: &Latest<ReachedNodes>) -> Vec<v1::KnownNode> {
+async fn known_nodes(
+    context: &NodeContext,
+    reached: &SingleFlight<ReachedNodes>,
+) -> Vec<v1::KnownNode> {
     let (own, nodes) = (context.identity.node, context.directory.members());
     let others = nodes.iter().take(NODES_TRIED_MAX).filter(|node| node.id != own);
     let others = others.map(|node| (node.id, node.address.clone())).collect();

@@ -38,7 +38,7 @@ impl Api {
             next_namespace: message.next_namespace_id,
             next_vault: message.next_vault_id,
         });
-        let local = |owner| place_here(&call, owner, &command);
+        let local = |owner| local_owner(&call, owner, &command);
         let restored = call.serve(method::RESTORE_VAULT, VaultRef::SYSTEM, message, local).await;
         restored
             .map_err(|failure| failure.into_retryable("the creation of the vault is not confirmed"))
@@ -55,7 +55,7 @@ impl Api {
         RestoreBlocks::decode(&RestoreBlocks::with_encoded(0, 0, &blocks))
             .map_err(|error| Failure::field("blocks", error.to_string()))?;
         let end = message.end.as_ref().map(end).transpose()?;
-        let local = |owner| restore_here(&call, owner, &blocks, end.as_deref());
+        let local = |owner| restore_locally(&call, owner, &blocks, end.as_deref());
         let restored = call.serve(method::RESTORE_BLOCKS, vault, message, local).await;
         restored
             .map_err(|failure| failure.into_retryable("the restore of the blocks is not confirmed"))
@@ -63,7 +63,7 @@ impl Api {
 }
 
 /// Registers the vault in the metadata. Runs on the leader of `_system`.
-async fn place_here(
+async fn local_owner(
     call: &Call,
     owner: Owner,
     command: &SystemCommand,
@@ -90,7 +90,7 @@ fn end(wire: &v1::RestoreEnd) -> Result<Vec<u8>, Failure> {
 }
 
 /// Proposes the blocks, then the end, to the vault's shard, which this node leads.
-async fn restore_here(
+async fn restore_locally(
     call: &Call,
     owner: Owner,
     blocks: &[u8],

@@ -18,7 +18,7 @@ use tonic::{Request, Response};
 use crate::api::service::Api;
 use crate::context::NodeContext;
 use crate::error::Failure;
-use crate::routing::{Call, Owner, Place, ReadTarget, query_failure};
+use crate::routing::{Call, Destination, Owner, ReadTarget, query_failure};
 use crate::vault_snapshots::{VaultSnapshot, VaultSnapshotError, Writer};
 
 impl Api {
@@ -30,9 +30,9 @@ impl Api {
     ) -> Result<Response<v1::CreateSnapshotResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
-        let owner = match call.place(vault, Reach::AnyReplica, 0).await? {
-            Place::Here(owner) => owner,
-            Place::There(remote) => {
+        let owner = match call.destination(vault, Reach::AnyReplica, 0).await? {
+            Destination::Local(owner) => owner,
+            Destination::Remote(remote) => {
                 return call.forward(method::CREATE_SNAPSHOT, remote, message).await.map_err(
                     |failure| {
                         failure.into_retryable("the response to the snapshot request was lost")
@@ -67,7 +67,7 @@ impl Api {
         let written = writing.await.map_err(|_| Failure::Internal("the snapshot task failed"))?;
         let failed = |error| snapshot_failure(&call.context, vault, until, error);
         let snapshot = written.map_err(failed)?;
-        Ok(call.answer(owner.shard, answer_of(&call.context, snapshot)))
+        Ok(call.respond(owner.shard, snapshot_response(&call.context, snapshot)))
     }
 }
 
@@ -75,7 +75,7 @@ impl Api {
 async fn catch_up(call: &Call, owner: Owner) -> Result<(), Failure> {
     let vault = owner.vault;
     // This is this node's own request, even if the original one was forwarded.
-    let own = call.on_own_behalf();
+    let own = call.as_internal();
     let question = v1::ReadRequest {
         namespace_id: Some(vault.namespace.into()),
         vault_id: Some(vault.vault.into()),
@@ -128,7 +128,7 @@ fn snapshot_failure(
     }
 }
 
-fn answer_of(context: &NodeContext, snapshot: VaultSnapshot) -> v1::CreateSnapshotResponse {
+fn snapshot_response(context: &NodeContext, snapshot: VaultSnapshot) -> v1::CreateSnapshotResponse {
     v1::CreateSnapshotResponse {
         block_height: snapshot.height,
         state_root: Some(snapshot.state_root.into()),

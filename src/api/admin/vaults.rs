@@ -26,10 +26,10 @@ use crate::api::reads::read::blocking;
 use crate::api::service::Api;
 use crate::context::NodeContext;
 use crate::error::Failure;
-use crate::routing::{Call, Owner, Place, ReadTarget, fitting_items, query_failure};
+use crate::routing::{Call, Destination, Owner, ReadTarget, fitting_items, query_failure};
 
 /// Maximum response size of an unpaginated list.
-pub(crate) const WHOLE_ANSWER_BYTES_MAX: usize = 3 * 1024 * 1024;
+pub(crate) const UNPAGED_RESPONSE_BYTES_MAX: usize = 3 * 1024 * 1024;
 
 /// The shard that owns a vault according to the local metadata.
 pub(crate) fn known_shard(context: &NodeContext, vault: VaultRef) -> Result<ShardId, Failure> {
@@ -82,16 +82,16 @@ pub(crate) fn members(context: &NodeContext, shard: ShardId) -> Vec<v1::NodeId> 
 /// Creates a vault with a caller-chosen ID. Idempotent.
 pub(crate) async fn make_chosen(call: &Call, vault: VaultRef) -> Result<(), Failure> {
     // This is this node's own request, even if the write was forwarded.
-    let call = call.on_own_behalf();
+    let call = call.as_internal();
     let chosen = Some(vault.vault);
     let create =
         CreateVault { namespace: vault.namespace, vault: chosen, retention: Retention::KEEP_ALL };
-    let made = match call.place(VaultRef::SYSTEM, Reach::Leader, 0).await? {
-        Place::Here(owner) => {
+    let made = match call.destination(VaultRef::SYSTEM, Reach::Leader, 0).await? {
+        Destination::Local(owner) => {
             let command = SystemCommand::CreateVault(create);
             change_directory(&call, owner, &command).await.map(|_| ())
         }
-        Place::There(remote) => {
+        Destination::Remote(remote) => {
             let message = v1::CreateVaultRequest {
                 namespace_id: Some(vault.namespace.into()),
                 vault_id: Some(vault.vault.into()),
@@ -185,7 +185,7 @@ impl Api {
         };
         if next.is_some() && !is_paged {
             let max = PAGE_ITEMS_MAX as u64;
-            return Err(Failure::AnswerTooLarge { limit: "page_items_max", max });
+            return Err(Failure::ResponseTooLarge { limit: "page_items_max", max });
         }
         let mut reported = blocking(usize::MAX, || wire_vaults(&call.context, &vaults))?;
         if is_paged {
@@ -200,12 +200,12 @@ impl Api {
             let cursor = PageCursor { height: 0, time_seconds: 0, after };
             self.tokens(&call.context).seal_bytes(&query, &cursor)
         });
-        let answer = v1::ListVaultsResponse { vaults: reported, next_page_token };
-        if !is_paged && answer.encoded_len() > WHOLE_ANSWER_BYTES_MAX {
-            let max = WHOLE_ANSWER_BYTES_MAX as u64;
-            return Err(Failure::AnswerTooLarge { limit: "unpaged_bytes_max", max });
+        let response = v1::ListVaultsResponse { vaults: reported, next_page_token };
+        if !is_paged && response.encoded_len() > UNPAGED_RESPONSE_BYTES_MAX {
+            let max = UNPAGED_RESPONSE_BYTES_MAX as u64;
+            return Err(Failure::ResponseTooLarge { limit: "unpaged_bytes_max", max });
         }
-        Ok(call.answer(ShardId::SYSTEM, answer))
+        Ok(call.respond(ShardId::SYSTEM, response))
     }
 }
 
@@ -223,7 +223,7 @@ async fn make_vault(
         return Err(Failure::Internal("unexpected result type for creating a vault"));
     };
     // This node requests the block itself, even if the original request was forwarded.
-    let genesis = genesis(&call.on_own_behalf(), vault).await.ok().flatten();
+    let genesis = genesis(&call.as_internal(), vault).await.ok().flatten();
     Ok(v1::CreateVaultResponse { vault_id: Some(vault.vault.into()), genesis })
 }
 
@@ -232,9 +232,11 @@ async fn list_elsewhere(
     call: &Call,
     message: v1::ListVaultsRequest,
 ) -> Result<Response<v1::ListVaultsResponse>, Failure> {
-    match call.place(VaultRef::SYSTEM, Reach::Leader, 0).await? {
-        Place::There(remote) => call.forward(method::LIST_VAULTS, remote, message).await,
-        Place::Here(_) => Err(Failure::not_ready("the local copy of the metadata is incomplete")),
+    match call.destination(VaultRef::SYSTEM, Reach::Leader, 0).await? {
+        Destination::Remote(remote) => call.forward(method::LIST_VAULTS, remote, message).await,
+        Destination::Local(_) => {
+            Err(Failure::not_ready("the local copy of the metadata is incomplete"))
+        }
     }
 }
 
@@ -389,13 +391,13 @@ pub(crate) fn writable_namespace(wire: Option<v1::NamespaceId>) -> Result<Namesp
 
 /// Waits for the genesis block and returns its header; `None` if another node's response lacks it.
 async fn genesis(call: &Call, vault: VaultRef) -> Result<Option<v1::BlockHeader>, Failure> {
-    match call.place(vault, Reach::Leader, 0).await? {
-        Place::Here(_) => {
+    match call.destination(vault, Reach::Leader, 0).await? {
+        Destination::Local(_) => {
             let header = call.context.reader.block_header(vault, 0);
             let (header, _) = header.map_err(query_failure)?;
             Ok(Some(wire_header(&header, &proposer_name(&call.context, &header))))
         }
-        Place::There(remote) => {
+        Destination::Remote(remote) => {
             let message = v1::GetBlockRequest {
                 namespace_id: Some(vault.namespace.into()),
                 vault_id: Some(vault.vault.into()),

@@ -11,7 +11,7 @@ use ledger_shard::system::{BeginRelocation, EndRelocation};
 use ledger_shard::{SystemCommand, SystemResult};
 use ledger_types::{NodeId, OwnerEpoch, ShardId, VaultRef};
 
-use super::{Located, Wanted, answer, change, close, refused};
+use super::{Located, Wanted, change, close, move_response, refused};
 use crate::api::operator::cluster_state::check_hosts;
 use crate::cluster::relocations::{self, RelocationStage};
 use crate::error::Failure;
@@ -51,11 +51,13 @@ pub(super) async fn begin(
             Ok(_) => {
                 return Err(Failure::Internal("unexpected result type for starting a relocation"));
             }
-            Err(obstacle) => return Ok(answer(source, first_epoch, Duration::ZERO, obstacle)),
+            Err(obstacle) => {
+                return Ok(move_response(source, first_epoch, Duration::ZERO, obstacle));
+            }
         };
     }
     let steps = steps(call, source, transit, target, RelocationStage::Departure, bytes);
-    Ok(v1::MoveVaultsResponse { steps, ..answer(source, first_epoch, pause, String::new()) })
+    Ok(v1::MoveVaultsResponse { steps, ..move_response(source, first_epoch, pause, String::new()) })
 }
 
 /// Handles a request for vaults whose relocation is in progress: reports the progress, or stops the relocation if the
@@ -76,7 +78,7 @@ pub(super) async fn follow(
         }
         let end = SystemCommand::EndRelocation(EndRelocation { transit: known.transit });
         let obstacle = close(call, &end).await?;
-        return Ok(Some(answer(wanted.shard, first_epoch, Duration::ZERO, obstacle)));
+        return Ok(Some(move_response(wanted.shard, first_epoch, Duration::ZERO, obstacle)));
     }
     let owner = located.source.unwrap_or(known.target);
     let (stage, obstacle) = match relocations::progress(access, &known).await {
@@ -88,8 +90,8 @@ pub(super) async fn follow(
         None => placement_obstacle(call, &known).await,
     };
     let steps = steps(call, known.source, Some(known.transit), known.target, stage, 0);
-    let answer = answer(owner, first_epoch, Duration::ZERO, obstacle);
-    Ok(Some(v1::MoveVaultsResponse { steps, ..answer }))
+    let response = move_response(owner, first_epoch, Duration::ZERO, obstacle);
+    Ok(Some(v1::MoveVaultsResponse { steps, ..response }))
 }
 
 /// Describes what blocks the planner from moving the transit shard's replicas; empty if nothing does.

@@ -21,7 +21,7 @@ use crate::routing::Call;
 /// A node's name, or its ID if the node is unknown.
 pub(super) fn name_of(nodes: &[Arc<NodeEntity>], node: NodeId) -> String {
     let known = nodes.binary_search_by_key(&node, |one| one.id);
-    known.map_or_else(|_| node.to_string(), |place| nodes[place].name.clone())
+    known.map_or_else(|_| node.to_string(), |index| nodes[index].name.clone())
 }
 
 /// Per node: the number of shards that it leads, and their writes per second.

@@ -20,7 +20,7 @@ use crate::api::admin::metadata_change::change_directory;
 use crate::api::service::Api;
 use crate::cluster::quorum_recovery::{LostShard, Survivor, lost_shards, recover_directory};
 use crate::error::Failure;
-use crate::listener::places::is_from_local_host;
+use crate::listener::stream_permits::is_from_local_host;
 use crate::membership::gone_after;
 use crate::routing::{Call, Owner, query_failure};
 
@@ -38,9 +38,9 @@ impl Api {
         let is_confirmed = !message.cluster_id.is_empty();
         if is_confirmed {
             check_cluster(&call, &message.cluster_id)?;
-            check_place(is_from_local_host || call.forwarder.is_some())?;
+            check_local_caller(is_from_local_host || call.forwarder.is_some())?;
         }
-        let local = |owner| recover_here(&call, owner, &lost, is_confirmed);
+        let local = |owner| recover_locally(&call, owner, &lost, is_confirmed);
         call.serve(method::RECOVER_QUORUM, VaultRef::SYSTEM, message, local).await
     }
 
@@ -52,7 +52,7 @@ impl Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let lost = nodes(&message.node_ids)?;
         check_cluster(&call, &message.cluster_id)?;
-        check_place(is_from_local_host)?;
+        check_local_caller(is_from_local_host)?;
         let left = call.deadline.check()?;
         let (access, peers) = (&call.context.signing.access, &call.context.peers);
         let recovering = timeout(left, recover_directory(access, peers, &lost));
@@ -72,11 +72,11 @@ fn check_cluster(call: &Call, cluster_id: &str) -> Result<(), Failure> {
 
 /// Errors unless the caller is on a node's host. Otherwise any client that can reach the port could cause a split brain
 /// during a network partition.
-fn check_place(is_on_a_node: bool) -> Result<(), Failure> {
+fn check_local_caller(is_on_a_node: bool) -> Result<(), Failure> {
     if is_on_a_node { Ok(()) } else { Err(PlanBlocker::RemoteRequest.into()) }
 }
 
-async fn recover_here(
+async fn recover_locally(
     call: &Call,
     owner: Owner,
     lost: &BTreeSet<NodeId>,

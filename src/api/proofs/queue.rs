@@ -39,7 +39,7 @@ pub(super) enum Signature {
 pub(super) struct Waiter {
     pub(super) keys: Vec<StateKey>,
     pub(super) signature: Signature,
-    pub(super) answer: oneshot::Sender<ProvedState>,
+    pub(super) response: oneshot::Sender<ProvedState>,
 }
 
 /// The requests that wait for a signature of one vault.
@@ -90,7 +90,7 @@ mod tests {
 
     fn waiter(keys: usize) -> Waiter {
         let keys = (0..keys).map(|number| StateKey::entity(&format!("k{number}"))).collect();
-        Waiter { keys, signature: Signature::Recent, answer: oneshot::channel().0 }
+        Waiter { keys, signature: Signature::Recent, response: oneshot::channel().0 }
     }
 
     #[test]

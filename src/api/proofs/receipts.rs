@@ -63,11 +63,11 @@ impl Api {
     ) -> Result<Response<v1::GetReceiptResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
         let asked = ReceiptQuery::of(&message)?;
-        let local = |owner| self.receipt_here(&call, owner, asked);
+        let local = |owner| self.receipt_locally(&call, owner, asked);
         call.serve(method::GET_RECEIPT, asked.vault, message, local).await
     }
 
-    async fn receipt_here(
+    async fn receipt_locally(
         &self,
         call: &Call,
         owner: Owner,
@@ -154,7 +154,7 @@ fn consistency_response(
 
 /// Finds the transaction in its block and computes its inclusion path from the other transactions.
 fn find(block: StoredBlock, wanted: TransactionChoice) -> Result<FoundTransaction, Failure> {
-    let place = match wanted {
+    let position = match wanted {
         TransactionChoice::Id(tx_id) => {
             block.transactions.iter().position(|(transaction, _)| transaction.tx_id == tx_id)
         }
@@ -163,12 +163,13 @@ fn find(block: StoredBlock, wanted: TransactionChoice) -> Result<FoundTransactio
         }
     };
     let count = block.transactions.len() as u64;
-    let place = place.ok_or(Failure::NoSuchTransaction { height: block.header.height, count })?;
+    let position =
+        position.ok_or(Failure::NoSuchTransaction { height: block.header.height, count })?;
     let leaves: Vec<Digest> =
         block.transactions.iter().map(|(_, bytes)| transaction::tx_leaf(bytes)).collect();
-    let path = transaction::inclusion_path(&leaves, place);
-    let (_, bytes) = block.transactions.into_iter().nth(place).expect("the index is in range");
-    let index = u32::try_from(place).expect("a header counts its transactions in 32 bits");
+    let path = transaction::inclusion_path(&leaves, position);
+    let (_, bytes) = block.transactions.into_iter().nth(position).expect("the index is in range");
+    let index = u32::try_from(position).expect("a header counts its transactions in 32 bits");
     Ok(FoundTransaction { bytes, index, path })
 }
 

@@ -37,7 +37,7 @@ impl Api {
             None => Vec::new(),
             Some(vault) => {
                 call.require(Permission::AnyRole, AccessScope::Cluster)?;
-                call.place(vault, ledger_router::Reach::AnyReplica, 0).await?;
+                call.destination(vault, ledger_router::Reach::AnyReplica, 0).await?;
                 voter_sets(&call.context, known_shard(&call.context, vault)?)?
             }
         };
@@ -58,17 +58,17 @@ impl Api {
             // The node that read them has added the proofs.
             return Ok(answered);
         }
-        let (headers, mut answer, extensions) = answered.into_parts();
+        let (headers, mut response, extensions) = answered.into_parts();
         // An inclusive range cannot overflow, even if the client sends the maximum sequence number.
         let numbers = from.saturating_add(1)..=u64::MAX;
         // The first bundle has no predecessor, so it is returned without a proof.
-        for (number, bundle) in numbers.zip(&mut answer.bundles).skip(has_first.into()) {
+        for (number, bundle) in numbers.zip(&mut response.bundles).skip(has_first.into()) {
             *bundle = match stored_link(&call, number)? {
                 Some(link) => link,
                 None => self.link(&call, number).await?,
             };
         }
-        Ok(Response::from_parts(headers, answer, extensions))
+        Ok(Response::from_parts(headers, response, extensions))
     }
 
     /// A verified read of the bundle under the current signed checkpoint of `_system`.

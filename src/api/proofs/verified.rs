@@ -69,13 +69,13 @@ impl Api {
         let vault = ids::vault_ref(message.namespace_id, message.vault_id)?;
         let local = async |owner| {
             let size_min = message.min_size.unwrap_or(0);
-            let signed = self.checkpoint_here(&call, owner, size_min, message.fresh).await?;
+            let signed = self.checkpoint_locally(&call, owner, size_min, message.fresh).await?;
             Ok(v1::GetCheckpointResponse { note: signed.note.clone(), size: signed.state.size })
         };
         call.serve(method::GET_CHECKPOINT, vault, message, local).await
     }
 
-    async fn checkpoint_here(
+    async fn checkpoint_locally(
         &self,
         call: &Call,
         owner: Owner,
@@ -108,7 +108,7 @@ impl Api {
         if call.owned_row(owner)?.log_size < size_min {
             self.wait_for_size(call, owner, size_min).await?;
         }
-        self.checkpoint_here(call, owner, size_min, false).await
+        self.checkpoint_locally(call, owner, size_min, false).await
     }
 
     pub(crate) async fn verified_get(
@@ -133,13 +133,13 @@ impl Api {
             let local = |owner| self.verified_past(&call, owner, &asked, fresh);
             return call.serve(method::VERIFIED_GET, vault, message, local).await;
         }
-        let local = |owner| self.verified_here(&call, owner, &asked, fresh);
+        let local = |owner| self.verified_locally(&call, owner, &asked, fresh);
         call.serve(method::VERIFIED_GET, vault, message, local).await
     }
 
     /// Proves the keys at the tip under a signed checkpoint of exactly that tip: a recent one if it matches, else one
     /// that is signed for all waiting requests.
-    async fn verified_here(
+    async fn verified_locally(
         &self,
         call: &Call,
         owner: Owner,
@@ -200,8 +200,8 @@ impl Api {
     ) -> Result<ProvedState, Failure> {
         let queue = self.queues.of(owner.vault);
         let enqueue = || {
-            let (answer, receiver) = oneshot::channel();
-            queue.waiting.lock().push(Waiter { keys: keys.to_vec(), signature, answer });
+            let (response, receiver) = oneshot::channel();
+            queue.waiting.lock().push(Waiter { keys: keys.to_vec(), signature, response });
             receiver
         };
         let mut receiver = enqueue();
@@ -239,8 +239,11 @@ impl Api {
         for waiter in waiters {
             let keys = proved.by_ref().take(waiter.keys.len()).collect();
             // A send error means that the client has disconnected.
-            let _ =
-                waiter.answer.send(ProvedState { tip: tip.clone(), keys, signed: signed.clone() });
+            let _ = waiter.response.send(ProvedState {
+                tip: tip.clone(),
+                keys,
+                signed: signed.clone(),
+            });
         }
         Ok(())
     }
@@ -364,7 +367,7 @@ fn package(
     let values = keys.iter().filter_map(|key| key.value.as_ref());
     if values.map(Vec::len).sum::<usize>() > PAGE_BYTES_MAX {
         let max = PAGE_BYTES_MAX as u64;
-        return Err(Failure::AnswerTooLarge { limit: "page_bytes_max", max });
+        return Err(Failure::ResponseTooLarge { limit: "page_bytes_max", max });
     }
     let items = keys.into_iter().map(|key| ReadItem { proof: key.proof, value: key.value });
     let read = VerifiedRead { block, items: items.collect() };

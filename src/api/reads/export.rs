@@ -19,9 +19,9 @@ use super::read::{blocking, expiry_time_ns};
 use crate::api::service::{Api, DataStream};
 use crate::context::Stage;
 use crate::error::Failure;
-use crate::listener::answer_channel::{ResponseSender, answer_channel};
-use crate::listener::places::{ClientAddress, ResponseStream, held};
-use crate::routing::{Call, Freshness, Owner, ReadPlace, query_failure, relayed};
+use crate::listener::response_channel::{ResponseSender, response_channel};
+use crate::listener::stream_permits::{ClientAddress, ResponseStream, held};
+use crate::routing::{Call, Freshness, Owner, ReadDestination, query_failure, relayed};
 
 /// The chunks streamed to one client.
 pub(crate) type ExportChunks = ResponseStream<v1::ExportBulkResponse>;
@@ -105,15 +105,15 @@ impl Api {
         let cursor = self.cursor(&call, &wanted.query(), &message.cursor)?;
         let position = cursor.map(Position::of).transpose()?;
         let freshness = freshness(&message, position.as_ref())?;
-        let place = self.data_stream(DataStream::Bulk, &call, ClientAddress::of(&extensions))?;
-        match call.read_place(wanted.vault, freshness, 0).await? {
-            ReadPlace::There(remote) => {
-                let answers = call
+        let permit = self.data_stream(DataStream::Bulk, &call, ClientAddress::of(&extensions))?;
+        match call.read_destination(wanted.vault, freshness, 0).await? {
+            ReadDestination::Remote(remote) => {
+                let responses = call
                     .forward_stream(method::EXPORT_BULK, remote, tokio_stream::once(message))
                     .await?;
-                Ok(answers.map(|answers| held(relayed(answers), place)))
+                Ok(responses.map(|responses| held(relayed(responses), permit)))
             }
-            ReadPlace::Here(owner, row) => {
+            ReadDestination::Local(owner, row) => {
                 let position = match position {
                     Some(position) => position,
                     None => {
@@ -121,11 +121,11 @@ impl Api {
                         first_position(&call, wanted, height)?
                     }
                 };
-                let (outgoing, chunks) = answer_channel(READ_AHEAD, &extensions);
+                let (outgoing, chunks) = response_channel(READ_AHEAD, &extensions);
                 let export = Export { api: self.clone(), call, owner, wanted, position };
-                let response = export.call.answer(owner.shard, chunks);
+                let response = export.call.respond(owner.shard, chunks);
                 tokio::spawn(export.run(outgoing));
-                Ok(response.map(|chunks| held(chunks, place)))
+                Ok(response.map(|chunks| held(chunks, permit)))
             }
         }
     }

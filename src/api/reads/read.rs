@@ -61,10 +61,10 @@ impl Api {
                 || call.context.reader.tip_entities(vault, &message.keys, expiry_time_ns(&call));
             let found = blocking(message.keys.len(), read);
             let (height, entities) = found.map_err(query_failure)?;
-            batch_answer(&message.keys, height, entities)
+            batch_response(&message.keys, height, entities)
         };
         let nothing = message.keys.iter().map(|_| None).collect();
-        let target = ReadTarget::or_empty(vault, fresh, batch_answer(&message.keys, 0, nothing)?);
+        let target = ReadTarget::or_empty(vault, fresh, batch_response(&message.keys, 0, nothing)?);
         call.read(method::BATCH_READ, target, message, local).await
     }
 
@@ -124,7 +124,7 @@ impl Api {
     }
 }
 
-fn batch_answer(
+fn batch_response(
     keys: &[String],
     block_height: u64,
     entities: Vec<Option<Entity>>,
@@ -132,7 +132,7 @@ fn batch_answer(
     let values = entities.iter().flatten().map(|entity| entity.value.len());
     if values.sum::<usize>() > PAGE_BYTES_MAX {
         let max = PAGE_BYTES_MAX as u64;
-        return Err(Failure::AnswerTooLarge { limit: "page_bytes_max", max });
+        return Err(Failure::ResponseTooLarge { limit: "page_bytes_max", max });
     }
     let results = keys.iter().zip(entities).map(|(key, entity)| v1::BatchReadResult {
         key: key.clone(),
@@ -157,9 +157,9 @@ mod tests {
         };
         let keys: Vec<String> = (0..9).map(|number| number.to_string()).collect();
         let fits = (0..8).map(|_| Some(entity(1 << 20))).chain([None]).collect();
-        assert_eq!(batch_answer(&keys, 4, fits).unwrap().results.len(), 9);
+        assert_eq!(batch_response(&keys, 4, fits).unwrap().results.len(), 9);
         let too_large = (0..9).map(|_| Some(entity(1 << 20))).collect();
-        let refused = batch_answer(&keys, 4, too_large);
-        assert!(matches!(refused, Err(Failure::AnswerTooLarge { .. })));
+        let refused = batch_response(&keys, 4, too_large);
+        assert!(matches!(refused, Err(Failure::ResponseTooLarge { .. })));
     }
 }

@@ -26,9 +26,9 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use crate::api::service::Api;
 use crate::context::Stage;
 use crate::error::Failure;
-use crate::listener::answer_channel::{ResponseSender, answer_channel};
-use crate::listener::places::{ClientAddress, ResponseStream, StreamPermit, held};
-use crate::routing::{Call, Deadline, Owner, ReadPlace, query_failure, relayed};
+use crate::listener::response_channel::{ResponseSender, response_channel};
+use crate::listener::stream_permits::{ClientAddress, ResponseStream, StreamPermit, held};
+use crate::routing::{Call, Deadline, Owner, ReadDestination, query_failure, relayed};
 use crate::shards::vault_contact::VaultContact;
 
 /// Announcements streamed to one client.
@@ -45,7 +45,7 @@ const ATTEMPTS_MAX: u32 = 3;
 const START_HEIGHT: &str = "ledger-start-height";
 
 pub(crate) trait WatchContent: Send + Sync + 'static {
-    type Answer: BoundedMessage;
+    type Response: BoundedMessage;
 
     /// Returns the responses for the existing block at `height`; the vault's tip is `tip`.
     fn report(
@@ -54,16 +54,16 @@ pub(crate) trait WatchContent: Send + Sync + 'static {
         vault: VaultRef,
         height: u64,
         tip: u64,
-    ) -> Result<Vec<Self::Answer>, Failure>;
+    ) -> Result<Vec<Self::Response>, Failure>;
 
     /// Returns the heartbeat interval, and the heartbeat to send once every block below `next` was reported.
-    fn heartbeat(&self, next: u64, tip: u64) -> Option<(Duration, Self::Answer)>;
+    fn heartbeat(&self, next: u64, tip: u64) -> Option<(Duration, Self::Response)>;
 }
 
 struct BlockContent;
 
 impl WatchContent for BlockContent {
-    type Answer = v1::BlockAnnouncement;
+    type Response = v1::BlockAnnouncement;
 
     fn report(
         &self,
@@ -111,24 +111,26 @@ impl Api {
     /// Reports every block of a vault from a height on.
     pub(crate) async fn serve_watch<Q: BoundedMessage + ScopedRequest + Clone, T: WatchContent>(
         &self,
-        method: Method<Q, T::Answer>,
+        method: Method<Q, T::Response>,
         request: Request<Q>,
         validate: fn(&Q) -> Result<Watch<T>, Failure>,
-    ) -> Result<Response<ResponseStream<T::Answer>>, Failure> {
+    ) -> Result<Response<ResponseStream<T::Response>>, Failure> {
         let (metadata, extensions, message) = request.into_parts();
         let call = Call::begin_with(&self.slot, metadata, &extensions, &message)?;
         let Watch { vault, start_height, content } = validate(&message)?;
-        let place = self.watch_permit(&call, &extensions)?;
+        let permit = self.watch_permit(&call, &extensions)?;
         let (owner, tip) = match open_watch(method, &call, vault, message).await? {
-            WatchSource::Remote(answers) => return Ok(answers.map(|all| held(relayed(all), place))),
+            WatchSource::Remote(responses) => {
+                return Ok(responses.map(|all| held(relayed(all), permit)));
+            }
             WatchSource::Local { owner, tip } => (owner, tip),
         };
         let (api, start_height) = (self.clone(), start_height.unwrap_or(tip + 1));
-        let follow = async move |call: Call, answers| {
-            api.follow(&call, owner, start_height, &content, &answers).await
+        let follow = async move |call: Call, responses| {
+            api.follow(&call, owner, start_height, &content, &responses).await
         };
-        let answers = spawn_responses(&call, &extensions, follow);
-        let mut response = call.answer(owner.shard, held(answers, place));
+        let responses = spawn_responses(&call, &extensions, follow);
+        let mut response = call.respond(owner.shard, held(responses, permit));
         response.metadata_mut().insert(START_HEIGHT, start_height.into());
         Ok(response)
     }
@@ -149,7 +151,7 @@ impl Api {
         owner: Owner,
         from_height: u64,
         content: &T,
-        answers: &ResponseSender<T::Answer>,
+        responses: &ResponseSender<T::Response>,
     ) -> Result<(), Failure> {
         let (mut next, mut reported) = (from_height, Instant::now());
         // Subscribed before the tip is read, so that no block is missed.
@@ -161,14 +163,14 @@ impl Api {
             let tip = contact.check(|| watched_row(call, owner))?.height;
             while next <= tip {
                 // Backpressure: read nothing while the client's memory budget is used up by queued responses.
-                if !in_time(answers.has_room(), next).await? {
+                if !in_time(responses.has_room(), next).await? {
                     return Ok(());
                 }
                 let of_block = content.report(call, owner.vault, next, tip)?;
                 let of_block: Vec<_> =
-                    of_block.into_iter().map(|one| answers.count(Ok(one))).collect();
-                for answer in of_block {
-                    if !in_time(answers.send(answer), next).await? {
+                    of_block.into_iter().map(|one| responses.count(Ok(one))).collect();
+                for response in of_block {
+                    if !in_time(responses.send(response), next).await? {
                         return Ok(());
                     }
                     reported = Instant::now();
@@ -183,8 +185,8 @@ impl Api {
             let mut pause = contact.check_interval();
             if let Some((silence, heartbeat)) = content.heartbeat(next, tip).filter(|_| is_fresh) {
                 if reported.elapsed() >= silence {
-                    let heartbeat = answers.count(Ok(heartbeat));
-                    if !in_time(answers.send(heartbeat), next).await? {
+                    let heartbeat = responses.count(Ok(heartbeat));
+                    if !in_time(responses.send(heartbeat), next).await? {
                         return Ok(());
                     }
                     reported = Instant::now();
@@ -194,7 +196,7 @@ impl Api {
             tokio::select! {
                 // The feed keeps the sender of a watched vault alive, so this cannot fail.
                 _ = tips.changed() => {}
-                () = answers.closed() => return Ok(()),
+                () = responses.closed() => return Ok(()),
                 () = &mut drained => return Err(Failure::Draining),
                 () = tokio::time::sleep(pause) => {}
             }
@@ -219,20 +221,21 @@ pub(crate) async fn open_watch<Q: BoundedMessage + Clone, A: BoundedMessage>(
 ) -> Result<WatchSource<A>, Failure> {
     let mut attempt = 0;
     loop {
-        let opened = match call.read_place(vault, Consistency::Eventual.into(), attempt).await? {
-            ReadPlace::There(remote) => {
-                let messages = tokio_stream::once(message.clone());
-                let answers = call.forward_stream(method, remote, messages).await;
-                answers.map(|answers| WatchSource::Remote(Box::new(answers)))
-            }
-            ReadPlace::Here(owner, _) => {
-                // Leaves time to try another replica, or to send the reason.
-                let time_max = CONTACT_WAIT_MAX.min(call.deadline.check()? / 2);
-                let mut contact = VaultContact::new(&call.context.shards, owner.shard);
-                let row = contact.wait_fresh(time_max, || watched_row(call, owner)).await;
-                row.map(|row| WatchSource::Local { owner, tip: row.height })
-            }
-        };
+        let opened =
+            match call.read_destination(vault, Consistency::Eventual.into(), attempt).await? {
+                ReadDestination::Remote(remote) => {
+                    let messages = tokio_stream::once(message.clone());
+                    let responses = call.forward_stream(method, remote, messages).await;
+                    responses.map(|responses| WatchSource::Remote(Box::new(responses)))
+                }
+                ReadDestination::Local(owner, _) => {
+                    // Leaves time to try another replica, or to send the reason.
+                    let time_max = CONTACT_WAIT_MAX.min(call.deadline.check()? / 2);
+                    let mut contact = VaultContact::new(&call.context.shards, owner.shard);
+                    let row = contact.wait_fresh(time_max, || watched_row(call, owner)).await;
+                    row.map(|row| WatchSource::Local { owner, tip: row.height })
+                }
+            };
         attempt += 1;
         let is_retried = match &opened {
             // A replica that only lags behind knows a leader, which can serve the watch.
@@ -273,13 +276,13 @@ where
     A: BoundedMessage,
     F: Future<Output = Result<(), Failure>> + Send + 'static,
 {
-    let (answers, told) = answer_channel(QUEUED_MAX, extensions);
+    let (responses, told) = response_channel(QUEUED_MAX, extensions);
     let call = call.until(Deadline::within(Duration::from_secs(60)));
     // Kept outside the response queue, which may be full when the stream has to end.
     let end = Arc::new(Mutex::new(None));
     let ended = end.clone();
     let metrics = call.context.metrics.clone();
-    let following = follow(call, answers);
+    let following = follow(call, responses);
     tokio::spawn(async move {
         let followed = following.await;
         if matches!(followed, Err(Failure::SlowWatcher { .. })) {

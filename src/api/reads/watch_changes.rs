@@ -18,7 +18,7 @@ use super::read::blocking;
 use super::watch::{Watch, WatchContent};
 use crate::api::service::Api;
 use crate::error::Failure;
-use crate::listener::places::ResponseStream;
+use crate::listener::stream_permits::ResponseStream;
 use crate::routing::{Call, query_failure};
 
 /// Changed keys and values streamed to one client.
@@ -35,7 +35,7 @@ struct ChangeContent {
 }
 
 impl WatchContent for ChangeContent {
-    type Answer = v1::WatchChangesResponse;
+    type Response = v1::WatchChangesResponse;
 
     fn report(
         &self,
@@ -49,7 +49,7 @@ impl WatchContent for ChangeContent {
         let transactions = block.transactions.into_iter().map(|(transaction, _)| transaction);
         let mut parts = parts(self.selection.changes(transactions));
         let Some(last) = parts.pop() else { return Ok(Vec::new()) };
-        let answer = |changes, is_continued| v1::WatchChangesResponse {
+        let response = |changes, is_continued| v1::WatchChangesResponse {
             // The client may resume after a block only once it was reported completely.
             resume_height: if is_continued { height } else { height + 1 },
             tip_height: tip,
@@ -61,14 +61,16 @@ impl WatchContent for ChangeContent {
                 is_continued,
             }),
         };
-        let mut answers: Vec<_> = parts.into_iter().map(|changes| answer(changes, true)).collect();
-        answers.push(answer(last, false));
-        Ok(answers)
+        let mut responses: Vec<_> =
+            parts.into_iter().map(|changes| response(changes, true)).collect();
+        responses.push(response(last, false));
+        Ok(responses)
     }
 
     fn heartbeat(&self, next: u64, tip: u64) -> Option<(Duration, v1::WatchChangesResponse)> {
-        let answer = v1::WatchChangesResponse { resume_height: next, tip_height: tip, block: None };
-        Some((self.heartbeat, answer))
+        let response =
+            v1::WatchChangesResponse { resume_height: next, tip_height: tip, block: None };
+        Some((self.heartbeat, response))
     }
 }
 

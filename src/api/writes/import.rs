@@ -23,14 +23,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::write::sequence_exhausted;
-use super::write::{command_body, place_for_write};
+use super::write::{command_body, write_destination};
 use super::write_stream::idle_time;
 use crate::api::service::{Api, DataStream};
 use crate::context::Stage;
 use crate::error::{Failure, of_transport};
-use crate::listener::places::{ClientAddress, ResponseStream, held};
+use crate::listener::stream_permits::{ClientAddress, ResponseStream, held};
 use crate::listener::window::Window;
-use crate::routing::{Call, Deadline, Owner, Place, query_failure};
+use crate::routing::{Call, Deadline, Destination, Owner, query_failure};
 
 /// Progress reports streamed to one client.
 pub(crate) type ImportResponses = ResponseStream<v1::ImportBulkResponse>;
@@ -55,7 +55,7 @@ impl Api {
         let (metadata, extensions, mut chunks) = request.into_parts();
         let call = Call::begin_stream(&self.slot, metadata, &extensions)?
             .until(Deadline::within(FIRST_MESSAGE_TIMEOUT));
-        let place = self.data_stream(DataStream::Bulk, &call, ClientAddress::of(&extensions))?;
+        let permit = self.data_stream(DataStream::Bulk, &call, ClientAddress::of(&extensions))?;
         let remaining = call.deadline.check()?;
         let first = tokio::time::timeout(remaining, chunks.message()).await;
         let first = first.map_err(|_| Failure::Deadline)?;
@@ -68,20 +68,20 @@ impl Api {
         let vault = ids::writable_vault_ref(begin.namespace_id, begin.vault_id)?;
         let client = ids::client(begin.client_id.clone())?;
         call.check_client(&client)?;
-        match place_for_write(&call, vault, 0).await? {
-            Place::There(remote) => {
+        match write_destination(&call, vault, 0).await? {
+            Destination::Remote(remote) => {
                 let head = v1::ImportBulkRequest { message: Some(Message::Begin(begin)) };
                 // If the client's stream breaks, the forwarded one ends too: the chunks received so far are complete.
                 let all = tokio_stream::once(head).chain(chunks.map_while(Result::ok));
-                let answers = call.forward_stream(method::IMPORT_BULK, remote, all).await?;
-                Ok(answers.map(|answers| held(answers, place)))
+                let responses = call.forward_stream(method::IMPORT_BULK, remote, all).await?;
+                Ok(responses.map(|responses| held(responses, permit)))
             }
-            Place::Here(owner) => {
+            Destination::Local(owner) => {
                 call.writable_row(owner)?;
                 call.barrier(owner.shard).await?;
                 let last = call.context.reader.client_sequence(vault, &client);
                 let durable = last.map_err(query_failure)?;
-                let (answers, receiver) = mpsc::channel(QUEUED_MAX);
+                let (responses, receiver) = mpsc::channel(QUEUED_MAX);
                 let import = Import {
                     api: self.clone(),
                     call: call.clone(),
@@ -95,11 +95,11 @@ impl Api {
                     window: Window::of(&extensions),
                     cooldown_until: Instant::now(),
                     is_broken: false,
-                    answers,
+                    responses,
                 };
                 tokio::spawn(import.run(chunks));
-                let answers = ReceiverStream::new(receiver);
-                Ok(call.answer(owner.shard, held(answers, place)))
+                let responses = ReceiverStream::new(receiver);
+                Ok(call.respond(owner.shard, held(responses, permit)))
             }
         }
     }
@@ -134,7 +134,7 @@ struct Import {
     cooldown_until: Instant,
     /// True once a chunk has failed.
     is_broken: bool,
-    answers: mpsc::Sender<Result<v1::ImportBulkResponse, Status>>,
+    responses: mpsc::Sender<Result<v1::ImportBulkResponse, Status>>,
 }
 
 impl Import {
@@ -149,7 +149,7 @@ impl Import {
         // A failed chunk precedes the one that could not be accepted, so its error is the one to report.
         if let Err(failure) = finished.and(taken) {
             // A client that has disconnected does not receive the reason.
-            let _ = self.answers.send(Err(failure.into())).await;
+            let _ = self.responses.send(Err(failure.into())).await;
         }
     }
 
@@ -175,7 +175,7 @@ impl Import {
                 }
                 message = chunks.message(), if has_room && !rests => message,
                 // While reading is paused, this is the only way to detect a disconnected client.
-                () = self.answers.closed(), if rests => return Ok(()),
+                () = self.responses.closed(), if rests => return Ok(()),
                 () = tokio::time::sleep(pause) => continue,
             };
             match message {
@@ -303,9 +303,9 @@ impl Import {
             return Ok(());
         }
         self.reported = Some(self.durable);
-        let answer =
+        let response =
             v1::ImportBulkResponse { durable_chunk: self.durable, block_height: self.height };
-        self.answers.send(Ok(answer)).await.map_err(|_| Failure::Draining)
+        self.responses.send(Ok(response)).await.map_err(|_| Failure::Draining)
     }
 }
 

@@ -21,7 +21,7 @@ use crate::api::admin::vaults;
 use crate::api::service::Api;
 use crate::context::NodeContext;
 use crate::error::Failure;
-use crate::routing::{Call, Place, RouteAttempts, query_failure};
+use crate::routing::{Call, Destination, RouteAttempts, query_failure};
 
 /// Delay before retrying a write whose outcome is unknown.
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -45,8 +45,8 @@ impl v1::write_service_server::WriteService for Api {
         let (call, message) = Call::begin(&self.slot, request)?;
         let input = WriteInput::try_from(message).map_err(Failure::from)?;
         call.check_client(&input.client)?;
-        let answer = self.execute(&call, input).await?;
-        Ok(answer.map(batch_answer))
+        let response = self.execute(&call, input).await?;
+        Ok(response.map(batch_response))
     }
 }
 
@@ -68,9 +68,9 @@ impl Api {
         let mut earlier_may_commit = false;
         let mut attempts = RouteAttempts::begin();
         loop {
-            let failure = match place_for_write(call, input.vault, attempts.before).await {
-                Ok(place) => match execute_at(call, place, &input).await {
-                    Ok(answer) => return finalize(Ok(answer), earlier_may_commit),
+            let failure = match write_destination(call, input.vault, attempts.before).await {
+                Ok(destination) => match execute_at(call, destination, &input).await {
+                    Ok(response) => return finalize(Ok(response), earlier_may_commit),
                     Err(failure) => match call.reroute(failure, input.vault, &mut attempts).await {
                         Ok(()) => continue,
                         Err(failure) => failure,
@@ -90,15 +90,15 @@ impl Api {
 }
 
 /// Routes a write. With `auto_create_vaults` enabled, a missing vault is created first.
-pub(crate) async fn place_for_write(
+pub(crate) async fn write_destination(
     call: &Call,
     vault: VaultRef,
     attempt: u32,
-) -> Result<Place, Failure> {
-    match call.place(vault, Reach::Leader, attempt).await {
+) -> Result<Destination, Failure> {
+    match call.destination(vault, Reach::Leader, attempt).await {
         Err(Failure::UnknownVault(_)) if call.context.config.auto_create_vaults => {
             vaults::make_chosen(call, vault).await?;
-            call.place(vault, Reach::Leader, attempt).await
+            call.destination(vault, Reach::Leader, attempt).await
         }
         placed => placed,
     }
@@ -107,17 +107,17 @@ pub(crate) async fn place_for_write(
 /// Executes a write on this node or another.
 async fn execute_at(
     call: &Call,
-    place: Place,
+    destination: Destination,
     input: &WriteInput,
 ) -> Result<Response<v1::WriteResponse>, Failure> {
-    match place {
-        Place::Here(owner) => {
+    match destination {
+        Destination::Local(owner) => {
             call.writable_row(owner)?;
             let result = call.propose(owner, CommandKind::Write, &command_body(input)).await?;
-            let answer = answer_of(&call.context, owner.vault, result, input.include_proof)?;
-            Ok(call.answer(owner.shard, answer))
+            let response = write_response(&call.context, owner.vault, result, input.include_proof)?;
+            Ok(call.respond(owner.shard, response))
         }
-        Place::There(remote) => {
+        Destination::Remote(remote) => {
             call.forward(method::WRITE, remote, v1::WriteRequest::from(input.clone())).await
         }
     }
@@ -136,7 +136,7 @@ fn finalize(
     earlier_may_commit: bool,
 ) -> Result<Response<v1::WriteResponse>, Failure> {
     let is_final = match &outcome {
-        Ok(answer) => match &answer.get_ref().result {
+        Ok(response) => match &response.get_ref().result {
             Some(v1::write_response::Result::Error(error)) => {
                 error.code() == v1::WriteErrorCode::IdempotencyKeyReused
             }
@@ -148,7 +148,7 @@ fn finalize(
 }
 
 /// Builds the response to an applied write.
-pub(crate) fn answer_of(
+pub(crate) fn write_response(
     context: &NodeContext,
     vault: VaultRef,
     result: CommandResult,
@@ -267,8 +267,8 @@ fn condition_message(failure: &ConditionFailure) -> (v1::WriteErrorCode, String)
     (code, format!("operation {}: {problem}", failure.operation))
 }
 
-fn batch_answer(answer: v1::WriteResponse) -> v1::BatchWriteResponse {
-    let result = answer.result.map(|result| match result {
+fn batch_response(response: v1::WriteResponse) -> v1::BatchWriteResponse {
+    let result = response.result.map(|result| match result {
         v1::write_response::Result::Success(success) => {
             v1::batch_write_response::Result::Success(v1::BatchWriteSuccess {
                 tx_id: success.tx_id,
@@ -374,12 +374,12 @@ mod tests {
 
     #[test]
     fn finalize_reports_unknown_outcome_after_earlier_attempt() {
-        let answer = |result| Ok(Response::new(v1::WriteResponse { result: Some(result) }));
+        let response = |result| Ok(Response::new(v1::WriteResponse { result: Some(result) }));
         let refused = |code: v1::WriteErrorCode| {
             let error = v1::WriteError { code: code.into(), ..v1::WriteError::default() };
-            answer(v1::write_response::Result::Error(error))
+            response(v1::write_response::Result::Error(error))
         };
-        let committed = || answer(v1::write_response::Result::Success(Default::default()));
+        let committed = || response(v1::write_response::Result::Success(Default::default()));
         let failed = || refused(v1::WriteErrorCode::KeyExists);
         let unknown = |outcome| matches!(outcome, Err(Failure::OutcomeUnknown));
         assert!(finalize(committed(), true).is_ok() && finalize(failed(), false).is_ok());
@@ -399,7 +399,7 @@ mod tests {
             ..v1::WriteSuccess::default()
         };
         let result = Some(v1::write_response::Result::Success(success));
-        let batch = batch_answer(v1::WriteResponse { result });
+        let batch = batch_response(v1::WriteResponse { result });
         let Some(v1::batch_write_response::Result::Success(success)) = batch.result else {
             panic!("expected a success");
         };

@@ -22,11 +22,11 @@ use tokio::time::Sleep;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::write::{answer_of, command_body};
+use super::write::{command_body, write_response};
 use crate::api::service::{Api, DataStream};
 use crate::context::Stage;
 use crate::error::{Failure, of_transport};
-use crate::listener::places::{ClientAddress, ResponseStream, StreamPermit};
+use crate::listener::stream_permits::{ClientAddress, ResponseStream, StreamPermit};
 use crate::listener::window::Window;
 use crate::routing::{Call, Deadline, LEADER, Owner, SHARD};
 
@@ -51,9 +51,9 @@ impl Api {
     ) -> Result<Response<WriteResponses>, Failure> {
         let (metadata, extensions, inbound) = request.into_parts();
         let call = Call::begin_stream(&self.slot, metadata, &extensions)?;
-        let place = self.data_stream(DataStream::Write, &call, ClientAddress::of(&extensions))?;
+        let permit = self.data_stream(DataStream::Write, &call, ClientAddress::of(&extensions))?;
         let window = Window::of(&extensions);
-        Ok(Response::new(Box::pin(WriteStream::new(self.clone(), call, inbound, place, window))))
+        Ok(Response::new(Box::pin(WriteStream::new(self.clone(), call, inbound, permit, window))))
     }
 }
 
@@ -105,7 +105,7 @@ struct WriteStream {
     forwarded: JoinSet<(u64, ForwardedOutcome)>,
     completed: mpsc::Receiver<(u64, ProposeOutcome)>,
     completions: mpsc::Sender<(u64, ProposeOutcome)>,
-    answers: VecDeque<v1::WriteStreamResponse>,
+    responses: VecDeque<v1::WriteStreamResponse>,
     next_poll: Pin<Box<Sleep>>,
     /// Time of the last request or response.
     last_used: Instant,
@@ -118,7 +118,7 @@ impl WriteStream {
         api: Api,
         call: Call,
         inbound: Streaming<v1::WriteStreamRequest>,
-        place: StreamPermit,
+        permit: StreamPermit,
         window: Window,
     ) -> WriteStream {
         let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
@@ -135,11 +135,11 @@ impl WriteStream {
             forwarded: JoinSet::new(),
             completed,
             completions,
-            answers: VecDeque::new(),
+            responses: VecDeque::new(),
             next_poll: Box::pin(tokio::time::sleep(POLL_INTERVAL)),
             last_used: Instant::now(),
             durations,
-            _place: place,
+            _place: permit,
         }
     }
 
@@ -162,7 +162,7 @@ impl WriteStream {
             .insert(ticket, InFlightWrite { correlation_id, bytes, began, deadline, stage });
         match input {
             Ok(input) => self.in_order(ticket, input),
-            Err(failure) => self.answer(ticket, Err(failure)),
+            Err(failure) => self.respond(ticket, Err(failure)),
         }
     }
 
@@ -180,7 +180,7 @@ impl WriteStream {
     /// Proposes a write if that is possible at once, else lets a task wait or forward it.
     fn begin(&mut self, ticket: u64, input: WriteInput) {
         let Some(waiting) = self.in_flight.get_mut(&ticket) else { return };
-        let owner = self.call.place_now(input.vault);
+        let owner = self.call.local_owner(input.vault);
         if let Some(owner) = owner.filter(|owner| self.call.writable_row(*owner).is_ok()) {
             let include_proof = input.include_proof;
             waiting.stage = WriteStage::Proposed { owner, include_proof };
@@ -195,7 +195,7 @@ impl WriteStream {
                 call.propose_then(owner, CommandKind::Write, &command_body(&input), completed)
             });
             if let Err(failure) = proposed {
-                self.answer(ticket, Err(failure));
+                self.respond(ticket, Err(failure));
             }
             return;
         }
@@ -222,7 +222,7 @@ impl WriteStream {
     }
 
     /// Queues the response to a write and frees its window space. Does nothing if the write already has a response.
-    fn answer(&mut self, ticket: u64, outcome: Result<v1::WriteStreamResponse, Failure>) {
+    fn respond(&mut self, ticket: u64, outcome: Result<v1::WriteStreamResponse, Failure>) {
         let Some(ended) = self.in_flight.remove(&ticket) else { return };
         self.window.give_back(ended.bytes);
         self.last_used = Instant::now();
@@ -232,7 +232,7 @@ impl WriteStream {
             ..v1::WriteStreamResponse::default()
         });
         response.correlation_id = ended.correlation_id;
-        self.answers.push_back(response);
+        self.responses.push_back(response);
     }
 
     /// Handles the outcome of a locally proposed write.
@@ -245,9 +245,9 @@ impl WriteStream {
         let (owner, include_proof) = (*owner, *include_proof);
         let result = self.call.result_of(owner, outcome);
         let context = &self.call.context;
-        let answer =
-            result.and_then(|result| answer_of(context, owner.vault, result, include_proof));
-        self.answer(ticket, answer.map(plain));
+        let response =
+            result.and_then(|result| write_response(context, owner.vault, result, include_proof));
+        self.respond(ticket, response.map(plain));
     }
 
     fn finish_forwarded(&mut self, ticket: u64, outcome: ForwardedOutcome) {
@@ -255,7 +255,7 @@ impl WriteStream {
             Some(WriteStage::Forwarded { queue }) => *queue,
             _ => None,
         };
-        self.answer(ticket, outcome.map(with_leader));
+        self.respond(ticket, outcome.map(with_leader));
         if let Some(vault) = queue {
             self.advance(vault);
         }
@@ -287,11 +287,11 @@ impl WriteStream {
     /// Fails a write whose deadline has expired. If it was proposed or forwarded, it may still be applied.
     fn give_up(&mut self, ticket: u64) {
         match self.in_flight.get(&ticket).map(|one| &one.stage) {
-            Some(WriteStage::Queued) => self.answer(ticket, Err(Failure::Deadline)),
+            Some(WriteStage::Queued) => self.respond(ticket, Err(Failure::Deadline)),
             Some(WriteStage::Forwarded { .. }) => {
                 self.finish_forwarded(ticket, Err(Failure::OutcomeUnknown));
             }
-            _ => self.answer(ticket, Err(Failure::OutcomeUnknown)),
+            _ => self.respond(ticket, Err(Failure::OutcomeUnknown)),
         }
     }
 
@@ -343,8 +343,8 @@ impl Stream for WriteStream {
         let this = &mut *self;
         let mut taken = 0;
         loop {
-            if let Some(answer) = this.answers.pop_front() {
-                return Poll::Ready(Some(Ok(answer)));
+            if let Some(response) = this.responses.pop_front() {
+                return Poll::Ready(Some(Ok(response)));
             }
             if this.poll_node(context) {
                 continue;
@@ -376,9 +376,9 @@ pub(crate) fn idle_time() -> Duration {
     Duration::from_millis(STREAM_IDLE_MS_MAX)
 }
 
-fn plain(answer: v1::WriteResponse) -> v1::WriteStreamResponse {
+fn plain(response: v1::WriteResponse) -> v1::WriteStreamResponse {
     v1::WriteStreamResponse {
-        result: Some(v1::write_stream_response::Result::Answer(answer)),
+        result: Some(v1::write_stream_response::Result::Answer(response)),
         ..v1::WriteStreamResponse::default()
     }
 }

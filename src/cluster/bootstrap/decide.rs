@@ -119,9 +119,9 @@ fn step_with_promise(view: &BootstrapView, promise: &GenesisPromise) -> Step {
     if proposer.store == view.me.store {
         return if must_withdraw(view, promise) { Step::Release } else { Step::Drive };
     }
-    let answer = view.peers.iter().find(|peer| peer.founder.store == proposer.store);
-    match answer {
-        Some(answer) if answer.promise.as_ref() != Some(promise) => Step::Release,
+    let response = view.peers.iter().find(|peer| peer.founder.store == proposer.store);
+    match response {
+        Some(response) if response.promise.as_ref() != Some(promise) => Step::Release,
         None if view.is_proposer_gone && view.silent_founders == 0 => Step::Abandon,
         _ => Step::Wait(WaitReason::Proposer { name: proposer.name.clone() }),
     }

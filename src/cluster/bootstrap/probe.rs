@@ -24,7 +24,7 @@ use crate::membership::promises::BootstrapState;
 use crate::membership::proof::{Purpose, Statement, draw_challenge};
 use crate::membership::record::Voter;
 use crate::membership::{
-    AddressBook, Founder, GenesisPromise, MESSAGE_BYTES_MAX, Membership, PeerState, is_majority,
+    Founder, GenesisPromise, MESSAGE_BYTES_MAX, Membership, PeerResolver, PeerState, is_majority,
     still_alive_timeout, wire_founder,
 };
 use crate::transport::channels::endpoint;
@@ -83,15 +83,15 @@ impl Peers {
     pub(crate) async fn poll(&mut self) -> PollResult {
         let local = self.state.local().clone();
         let promise = self.state.standing().promise().cloned();
-        let mut answers = Answers::default();
+        let mut responses = ProbeResults::default();
         let listed = self.addresses().await;
-        self.ask(listed.clone(), &mut answers).await;
-        if answers.peers.is_empty() {
+        self.ask(listed.clone(), &mut responses).await;
+        if responses.peers.is_empty() {
             let mut remembered = self.remembered();
             remembered.retain(|address| !listed.contains(address));
-            self.ask(remembered, &mut answers).await;
+            self.ask(remembered, &mut responses).await;
         }
-        let Answers { peers, mut members, unanswered } = answers;
+        let ProbeResults { peers, mut members, unanswered } = responses;
         members.sort();
         let peers: Vec<PeerView> = peers.into_values().collect();
         let is_stable = self.is_stable(&peers);
@@ -113,21 +113,21 @@ impl Peers {
         PollResult { view, unanswered, members }
     }
 
-    async fn ask(&mut self, addresses: Vec<String>, answers: &mut Answers) {
+    async fn ask(&mut self, addresses: Vec<String>, responses: &mut ProbeResults) {
         let local = self.state.local().clone();
         let request = probe_request(&self.state);
         let mut asked = JoinSet::new();
         for address in addresses {
             let Some(mut client) = self.client(&address) else {
-                answers.unanswered.push(address);
+                responses.unanswered.push(address);
                 continue;
             };
             let request = request.clone();
             let state = self.state.clone();
             asked.spawn(async move { (address, ask_one(&state, &mut client, request).await) });
         }
-        for (address, answer) in asked.join_all().await {
-            match answer {
+        for (address, response) in asked.join_all().await {
+            match response {
                 Some((peer, _)) if peer.founder.store == local.store => {}
                 // A node without a cluster trusts only nodes that have the join secret.
                 Some((peer, false))
@@ -141,15 +141,15 @@ impl Peers {
                             "ignoring peer that failed join secret authentication"
                         );
                     }
-                    answers.unanswered.push(address);
+                    responses.unanswered.push(address);
                 }
                 Some((peer, _)) => {
-                    answers.members.extend(peer.cluster.map(|cluster| (cluster, address)));
-                    answers.peers.insert(peer.founder.store, peer);
+                    responses.members.extend(peer.cluster.map(|cluster| (cluster, address)));
+                    responses.peers.insert(peer.founder.store, peer);
                 }
                 // This node's own listener may be slow to respond; it is not a missing peer.
                 None if address == local.address => {}
-                None => answers.unanswered.push(address),
+                None => responses.unanswered.push(address),
             }
         }
     }
@@ -234,7 +234,7 @@ impl Peers {
 }
 
 #[derive(Default)]
-struct Answers {
+struct ProbeResults {
     peers: BTreeMap<StoreId, PeerView>,
     members: Vec<(ClusterId, String)>,
     unanswered: Vec<String>,
@@ -253,12 +253,12 @@ async fn ask_one(
     request: ProbeRequest,
 ) -> Option<(PeerView, bool)> {
     let challenge = request.challenge.clone();
-    let answer = timeout(PROBE_TIMEOUT, client.probe(request)).await.ok()?.ok()?.into_inner();
-    let peer = read_answer(&answer)?;
+    let response = timeout(PROBE_TIMEOUT, client.probe(request)).await.ok()?.ok()?.into_inner();
+    let peer = peer_view(&response)?;
     let local = state.local();
-    let statement = Statement::new(Purpose::Probed, local.store, &challenge).with_probe(&answer);
+    let statement = Statement::new(Purpose::Probed, local.store, &challenge).with_probe(&response);
     let has_join_secret =
-        local.credentials.has_join_secret(&statement, &answer.proof.clone().unwrap_or_default());
+        local.credentials.has_join_secret(&statement, &response.proof.clone().unwrap_or_default());
     Some((peer, has_join_secret))
 }
 
@@ -274,9 +274,10 @@ pub(crate) async fn known_level_of(state: &PeerState, node: &NodeEntity) -> Opti
     let (_, drawn) = challenge(state, &mut client).await?;
     let introducing =
         send_handshake(state, &mut client, internal::Lane::Control, node.store_id, &drawn);
-    let (_, answer, challenge) = timeout(PROBE_TIMEOUT, introducing).await.ok()?.ok()?;
-    let hello_response::Answer::Identity(identity) = answer.answer? else { return None };
-    let answering = state.check_answer(&identity, &challenge, &*state.serving()?.book).ok()?;
+    let (_, response, challenge) = timeout(PROBE_TIMEOUT, introducing).await.ok()?.ok()?;
+    let hello_response::Answer::Identity(identity) = response.answer? else { return None };
+    let answering =
+        state.check_handshake_response(&identity, &challenge, &*state.serving()?.resolver).ok()?;
     (answering.node() == node.id).then_some(identity.feature_level)
 }
 
@@ -286,9 +287,9 @@ pub(crate) async fn challenge(
     client: &mut PeerClient<Channel>,
 ) -> Option<(StoreId, Vec<u8>)> {
     let request = probe_request(state);
-    let answer = timeout(PROBE_TIMEOUT, client.probe(request)).await.ok()?.ok()?.into_inner();
-    let store = peers::store("store_id", &answer.founder?.store_id).ok()?;
-    Some((store, answer.challenge))
+    let response = timeout(PROBE_TIMEOUT, client.probe(request)).await.ok()?.ok()?.into_inner();
+    let store = peers::store("store_id", &response.founder?.store_id).ok()?;
+    Some((store, response.challenge))
 }
 
 /// The combined result of this node's handshakes with other members.
@@ -315,7 +316,7 @@ impl Handshakes {
 }
 
 /// Performs handshakes with these addresses concurrently. The node stops if a quorum rejects its store permanently (see
-/// [`PeerState::turned_away`]); unresponsive peers have no effect. Peers that accept the node report their addresses.
+/// [`PeerState::handle_rejection`]); unresponsive peers have no effect. Peers that accept the node report their addresses.
 pub(crate) async fn introduce(state: &Arc<PeerState>, addresses: Vec<String>) -> Handshakes {
     let mut asked = JoinSet::new();
     for address in addresses {
@@ -324,46 +325,46 @@ pub(crate) async fn introduce(state: &Arc<PeerState>, addresses: Vec<String>) ->
             let (to, drawn) = challenge(&state, &mut client).await?;
             let lane = internal::Lane::Control;
             let introducing = send_handshake(&state, &mut client, lane, to, &drawn);
-            let (_, answer, challenge) = timeout(PROBE_TIMEOUT, introducing).await.ok()?.ok()?;
-            Some((answer.answer?, challenge))
+            let (_, response, challenge) = timeout(PROBE_TIMEOUT, introducing).await.ok()?.ok()?;
+            Some((response.answer?, challenge))
         });
     }
-    let book = VoterBook(state.voters());
+    let resolver = VoterResolver(state.voters());
     let mut accepted = BTreeSet::from([state.local().store]);
     let mut refusals: Vec<Refusal> = Vec::new();
-    for (answer, challenge) in asked.join_all().await.into_iter().flatten() {
-        match answer {
+    for (response, challenge) in asked.join_all().await.into_iter().flatten() {
+        match response {
             hello_response::Answer::Identity(identity) => {
-                if let Ok(peer) = state.check_answer(&identity, &challenge, &book) {
+                if let Ok(peer) = state.check_handshake_response(&identity, &challenge, &resolver) {
                     state.accepted_by(&peer);
                     accepted.insert(peer.store());
                 }
             }
             hello_response::Answer::Refusal(refusal) => {
-                state.turned_away(&refusal);
+                state.handle_rejection(&refusal);
                 refusals.push(refusal);
             }
         }
     }
-    let count = book.0.iter().filter(|voter| accepted.contains(&voter.store)).count();
+    let count = resolver.0.iter().filter(|voter| accepted.contains(&voter.store)).count();
     let of = |reasons: &[RefusalReason]| {
         refusals.iter().find(|refusal| reasons.contains(&refusal.reason())).cloned()
     };
     let doubt = of(&[RefusalReason::StillAlive]);
     let refusal = doubt.or_else(|| of(&[RefusalReason::Removed, RefusalReason::RolledBack]));
-    Handshakes { is_accepted: is_majority(count, book.0.len()), refusal }
+    Handshakes { is_accepted: is_majority(count, resolver.0.len()), refusal }
 }
 
 /// The last known voters, for use before the cluster metadata is read.
-struct VoterBook(Vec<Voter>);
+struct VoterResolver(Vec<Voter>);
 
-impl VoterBook {
+impl VoterResolver {
     fn voter(&self, node: NodeId) -> Option<&Voter> {
         self.0.iter().find(|voter| voter.node == node)
     }
 }
 
-impl AddressBook for VoterBook {
+impl PeerResolver for VoterResolver {
     /// Always `None`: the handshakes are what discovers the addresses.
     fn address(&self, _node: NodeId) -> Option<String> {
         None
@@ -391,8 +392,8 @@ async fn resolve(service: &str) -> Vec<String> {
 }
 
 /// Parses a probe response; `None` if it is malformed.
-fn read_answer(answer: &ProbeResponse) -> Option<PeerView> {
-    let wire = answer.founder.as_ref()?;
+fn peer_view(response: &ProbeResponse) -> Option<PeerView> {
+    let wire = response.founder.as_ref()?;
     let founder = Founder {
         name: wire.name.clone(),
         store: peers::store("store_id", &wire.store_id).ok()?,
@@ -401,10 +402,10 @@ fn read_answer(answer: &ProbeResponse) -> Option<PeerView> {
         zone: String::new(),
     };
     founder.check().ok()?;
-    let promise = match answer.promise.as_slice() {
+    let promise = match response.promise.as_slice() {
         [] => None,
         bytes => Some(GenesisPromise::decode(bytes).ok()?),
     };
-    let cluster = peers::cluster("cluster_id", &answer.cluster_id).ok()?;
-    Some(PeerView { founder, expect: answer.bootstrap_expect as usize, cluster, promise })
+    let cluster = peers::cluster("cluster_id", &response.cluster_id).ok()?;
+    Some(PeerView { founder, expect: response.bootstrap_expect as usize, cluster, promise })
 }

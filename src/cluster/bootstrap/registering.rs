@@ -31,14 +31,15 @@ pub(crate) async fn ask_members(
     for member in members {
         let mut address = member;
         for _ in 0..JOIN_HOPS_MAX {
-            match ask_join(state, &address, cluster).await {
+            match request_join(state, &address, cluster).await {
                 Ok(joined) => return Ok(Some(joined)),
                 Err(Some(refusal)) if is_final(&refusal) => return Err(refusal),
                 Err(Some(refusal)) if !refusal.leader_address.is_empty() => {
                     address = refusal.leader_address;
                 }
                 Err(Some(refusal)) => {
-                    reported.say(format!("not registered yet: {}", refusal.detail), &[address]);
+                    reported
+                        .log_status(format!("not registered yet: {}", refusal.detail), &[address]);
                     break;
                 }
                 Err(None) => break,
@@ -49,7 +50,7 @@ pub(crate) async fn ask_members(
 }
 
 /// Sends a join request to one node; `Err(None)` if it does not respond.
-async fn ask_join(
+async fn request_join(
     state: &PeerState,
     address: &str,
     cluster: ClusterId,
@@ -59,15 +60,15 @@ async fn ask_join(
         let (to, challenge) = probe::challenge(state, &mut client).await?;
         Some(client.join(state.join_request(cluster, to, &challenge)).await)
     };
-    let answer = match timeout(JOIN_TIMEOUT, asking).await {
-        Ok(Some(Ok(answer))) => answer.into_inner().answer,
+    let response = match timeout(JOIN_TIMEOUT, asking).await {
+        Ok(Some(Ok(response))) => response.into_inner().answer,
         Ok(Some(Err(status))) => {
             tracing::info!(address, %status, "failed to send join request");
             return Err(None);
         }
         Ok(None) | Err(_) => return Err(None),
     };
-    match answer {
+    match response {
         Some(join_response::Answer::Joined(joined)) => Ok(joined),
         Some(join_response::Answer::Refusal(refusal)) => Err(Some(refusal)),
         None => Err(None),
@@ -135,7 +136,8 @@ async fn register_address(
         || match ask_members(state, members, cluster, reported).await {
             Ok(joined) => joined.is_some_and(|joined| state.is_own_registration(&joined)),
             Err(refusal) => {
-                reported.say(format!("address update was rejected: {}", refusal.detail), &[]);
+                reported
+                    .log_status(format!("address update was rejected: {}", refusal.detail), &[]);
                 false
             }
         };

@@ -75,9 +75,9 @@ async fn bootstrap_of_three_nodes_assigns_ids_by_name() {
     let outcomes = establish_all(&nodes).await;
     assert_eq!(clusters(&outcomes).len(), 1);
     let genesis = outcomes[0].as_ref().expect("founded").genesis.clone();
-    for (place, outcome) in outcomes.iter().enumerate() {
+    for (index, outcome) in outcomes.iter().enumerate() {
         let outcome = outcome.as_ref().expect("founded");
-        assert_eq!(outcome.identity.node, NodeId(place as u64 + 1));
+        assert_eq!(outcome.identity.node, NodeId(index as u64 + 1));
         assert_eq!(outcome.genesis, genesis);
         assert_eq!(outcome.founding.as_ref(), Some(&genesis));
     }
@@ -103,8 +103,8 @@ async fn bootstrap_survives_crash_at_every_write() {
                 nodes[crashing].rows.crash_at(crash);
                 let settings = settings(&addresses(&nodes));
                 let mut others = Vec::new();
-                for (place, node) in nodes.iter().enumerate() {
-                    if place != crashing {
+                for (index, node) in nodes.iter().enumerate() {
+                    if index != crashing {
                         let (state, settings) = (node.state.clone(), settings.clone());
                         let task = async move { establish(&state, &settings).await };
                         others.push(tokio::spawn(task));
@@ -220,7 +220,7 @@ async fn restart_rejects_removed_store() {
     let (first, second) = pair().await;
     let peers = [second.address.clone()];
     start_again(&first, &first.rows, 2, &peers).await.expect("a member");
-    second.book.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
+    second.resolver.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
     let error = stopped_by(start_again(&first, &first.rows, 3, &peers).await);
     assert!(matches!(error, StateError::Removed { .. }), "{error:?}");
     // The rejection is now persisted, so no peer is needed.
@@ -249,7 +249,7 @@ async fn restart_falls_back_to_stored_addresses() {
     let (first, second) = pair().await;
     let addresses = vec![(NodeId(2), second.address.clone())];
     first.state.remember_addresses(&addresses).expect("writes");
-    second.book.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
+    second.resolver.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
     let error = stopped_by(start_again(&first, &first.rows, 2, &[]).await);
     assert!(matches!(error, StateError::Removed { .. }), "{error:?}");
 }

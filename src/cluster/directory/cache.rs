@@ -40,11 +40,11 @@ impl MetadataCache {
         MetadataCache { copy: Arc::new(Directory::new(scope)), revision, pass }
     }
 
-    /// Sets the token that authenticates requests to peers. If `was_closed`, authorization counts as enabled until
+    /// Sets the token that authenticates requests to peers. If `was_authorization_enabled`, authorization counts as enabled until
     /// metadata is loaded.
-    pub fn of_member(self, pass: MemberPass, was_closed: bool) -> MetadataCache {
-        if was_closed {
-            self.copy.expect_closed();
+    pub fn of_member(self, pass: MemberPass, was_authorization_enabled: bool) -> MetadataCache {
+        if was_authorization_enabled {
+            self.copy.assume_authorization_enabled();
         }
         MetadataCache { pass, ..self }
     }
@@ -58,8 +58,8 @@ impl MetadataCache {
     /// The access control table. Errors if authorization may be enabled and the current metadata is not loaded yet.
     pub fn access(&self) -> Result<Arc<AccessTable>, Failure> {
         match self.copy.access() {
-            Some(access) if access.is_closed() => Ok(access),
-            access if self.copy.is_open() => Ok(access.unwrap_or_default()),
+            Some(access) if access.is_enforced() => Ok(access),
+            access if self.copy.is_authorization_disabled() => Ok(access.unwrap_or_default()),
             _ => Err(Failure::not_ready(ACCESS_UNKNOWN)),
         }
     }

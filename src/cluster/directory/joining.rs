@@ -91,7 +91,10 @@ impl LocalMetadataService {
             return Err(JoinRejection::Outdated { cluster, known });
         }
         let is_known = self.cache.copy.node_of_store(joining.node.store).is_some();
-        if !is_known && !self.cache.copy.is_open() && self.peers.local().credentials.is_open() {
+        if !is_known
+            && !self.cache.copy.is_authorization_disabled()
+            && self.peers.local().credentials.lacks_join_secret()
+        {
             let detail = "authorization is enabled, but the metadata leader has no join secret";
             return Err(JoinRejection::Unproved(detail.to_owned()));
         }

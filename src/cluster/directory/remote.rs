@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 use tracing::{debug, info, warn};
 
-use super::{MetadataCache, RETRY_PAUSE, ask_for_vault, connect};
+use super::{MetadataCache, RETRY_PAUSE, connect, request_vault};
 use crate::cluster::majority::{VoterSets, quorum_agrees};
 use crate::membership::PeerRegistry;
 use crate::transport::forwarding_proof::MemberPass;
@@ -31,7 +31,7 @@ use crate::transport::forwarding_proof::MemberPass;
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum lag of a healthy node behind another. An election in `_system` takes less.
 const LAG_TIME_MAX: Duration = Duration::from_secs(3);
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of peers that are asked in addition to the cached replicas of `_system`.
 const OTHERS_ASKED_MAX: usize = 8;
 /// Number of peers that must lack a revision before it counts as forged. A single one may be partitioned or dishonest.
@@ -161,17 +161,17 @@ async fn doubt(
 
 /// The revisions of the peers that respond, which are those with a replica of `_system`.
 async fn revisions(asked: BTreeSet<String>, pass: &MemberPass) -> Vec<(String, u64)> {
-    let mut answers = JoinSet::new();
+    let mut responses = JoinSet::new();
     for address in asked {
         let pass = pass.clone();
-        answers.spawn(async move {
-            let asking = ask_for_vault(&address, VaultRef::SYSTEM, &pass);
-            let answer = timeout(ANSWER_TIME_MAX, asking).await;
-            let (revision, _) = answer.ok()?.ok()?;
+        responses.spawn(async move {
+            let asking = request_vault(&address, VaultRef::SYSTEM, &pass);
+            let response = timeout(RESPONSE_TIMEOUT, asking).await;
+            let (revision, _) = response.ok()?.ok()?;
             Some((address, revision))
         });
     }
-    answers.join_all().await.into_iter().flatten().collect()
+    responses.join_all().await.into_iter().flatten().collect()
 }
 
 /// Follows one peer until the stream ends or fails. Sets `sender` to its address whenever the cache accepts a revision.
@@ -232,15 +232,15 @@ async fn quorum_is_in_current_epoch(cache: &MetadataCache) -> bool {
     let from_revision = from_revision.saturating_sub(1);
     let system = cache.copy.shard(ShardId::SYSTEM);
     let Some(voters) = system.map(|system| VoterSets::of(&system)) else { return false };
-    let mut answers = JoinSet::new();
+    let mut responses = JoinSet::new();
     for node in voters.nodes() {
         let (Some(address), pass) = (cache.address(node), cache.pass.clone()) else { continue };
-        answers.spawn(async move {
+        responses.spawn(async move {
             let asking = has_log(&address, from_revision, log_epoch, &pass);
-            (node, matches!(timeout(ANSWER_TIME_MAX, asking).await, Ok(Ok(true))))
+            (node, matches!(timeout(RESPONSE_TIMEOUT, asking).await, Ok(Ok(true))))
         });
     }
-    quorum_agrees(answers, |nodes| voters.has_majority_in_one(nodes)).await
+    quorum_agrees(responses, |nodes| voters.has_majority_in_one(nodes)).await
 }
 
 /// True if the peer has a replica of `_system` in this log epoch.

@@ -19,7 +19,7 @@ use super::{MetadataCache, connect};
 use crate::membership::PeerRegistry;
 use crate::transport::forwarding_proof::MemberPass;
 
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of members to ask about one unknown peer.
 const ASKED_MAX: usize = 8;
 
@@ -38,7 +38,7 @@ pub async fn resolve_unknown_peers(
             let mut addresses: Vec<String> = known.chain(first_addresses.clone()).collect();
             addresses.shuffle(&mut rand::rng());
             for address in addresses.iter().take(ASKED_MAX) {
-                match timeout(ANSWER_TIME_MAX, ask(address, node, &cache.pass)).await {
+                match timeout(RESPONSE_TIMEOUT, ask(address, node, &cache.pass)).await {
                     Ok(Ok(Some(entity))) => {
                         info!(node = node.0, address = entity.address, "discovered new node");
                         registry.learn(entity);
@@ -61,8 +61,8 @@ async fn ask(
     pass: &MemberPass,
 ) -> Result<Option<NodeEntity>, Box<dyn Error + Send + Sync>> {
     let mut client = connect(address, pass).await?;
-    let answer = client.lookup_node(LookupNodeRequest { node_id: node.0 }).await?.into_inner();
-    let Some(entry) = answer.entry.filter(|entry| !entry.deleted) else { return Ok(None) };
+    let response = client.lookup_node(LookupNodeRequest { node_id: node.0 }).await?.into_inner();
+    let Some(entry) = response.entry.filter(|entry| !entry.deleted) else { return Ok(None) };
     let entity = NodeEntity::decode(&entry.value)?;
     Ok((entity.id == node).then_some(entity))
 }

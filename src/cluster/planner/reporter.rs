@@ -30,7 +30,7 @@ use crate::lifecycle::readiness::Readiness;
 use crate::transport::forwarding_proof::FORWARDED_BY;
 use crate::transport::snapshots::{FetchProgress, Fetcher};
 
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Initial backoff after a report that no leader accepted. It doubles up to the report interval.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// A stopping node exits after `_system` has had no leader for this long. The other nodes were presumably stopped too,
@@ -88,9 +88,9 @@ impl Reporter {
     /// Waits until this node can exit without costing a shard its quorum, or `_system` has been leaderless for too
     /// long.
     pub async fn leave_granted(&self) {
-        let mut answers = self.may_leave.subscribe();
+        let mut responses = self.may_leave.subscribe();
         self.news.notify_one();
-        answers.wait_for(|may_leave| *may_leave).await.expect("the sender lives in self");
+        responses.wait_for(|may_leave| *may_leave).await.expect("the sender lives in self");
     }
 
     /// Reports for as long as the node runs. On a node without a replica of `_system`, the responses also serve as
@@ -98,7 +98,7 @@ impl Reporter {
     pub async fn run(self: Arc<Reporter>, readiness: Arc<Readiness>) {
         let mut retry_pause = RETRY_PAUSE_MIN;
         let mut measurements = Measurements::default();
-        let mut answered_at = self.clock.now();
+        let mut responded_at = self.clock.now();
         loop {
             let reporter = self.clone();
             let measuring = tokio::task::spawn_blocking(move || {
@@ -108,11 +108,11 @@ impl Reporter {
             let (request, measured) = measuring.await.expect("measuring a node does not panic");
             measurements = measured;
             let mut pause = PlannerClock::pause(REPORT_INTERVAL);
-            if let Some(answer) = self.send(request, &readiness).await {
-                (answered_at, retry_pause) = (self.clock.now(), RETRY_PAUSE_MIN);
-                self.follow(&answer);
+            if let Some(response) = self.send(request, &readiness).await {
+                (responded_at, retry_pause) = (self.clock.now(), RETRY_PAUSE_MIN);
+                self.follow(&response);
             } else {
-                if self.clock.now().saturating_sub(answered_at) >= LEADERLESS_TIME {
+                if self.clock.now().saturating_sub(responded_at) >= LEADERLESS_TIME {
                     self.may_leave.send_replace(true);
                 }
                 pause = pause.min(retry_pause);
@@ -173,23 +173,23 @@ impl Reporter {
         for node in voters.nodes() {
             let (reporter, request) = (self.clone(), request.clone());
             asked.spawn(async move {
-                let answer = match node == own {
+                let response = match node == own {
                     true => Some(reporter.planner.take(own, &request)),
                     false => reporter.send_to(node, &request).await,
                 };
-                (node, answer.unwrap_or_default())
+                (node, response.unwrap_or_default())
             });
         }
-        let mut answers = BTreeMap::new();
-        while let Some(answer) = asked.join_next().await {
-            answers.extend(answer.ok());
+        let mut responses = BTreeMap::new();
+        while let Some(response) = asked.join_next().await {
+            responses.extend(response.ok());
             let has_quorum =
-                answers.values().any(|one| is_followed(NodeId(one.leader), &answers, &voters));
+                responses.values().any(|one| is_followed(NodeId(one.leader), &responses, &voters));
             if has_quorum && !self.access.directory.copy.holds_all_vaults() {
                 readiness.confirm_quorum(sent_ms, REPORT_TIMEOUT);
             }
-            if let Some(leader) = find_leader(&answers, &voters) {
-                return answers.remove(&leader);
+            if let Some(leader) = find_leader(&responses, &voters) {
+                return responses.remove(&leader);
             }
         }
         None
@@ -202,9 +202,9 @@ impl Reporter {
         // replicas.
         let now_s = self.access.shards.now().wall_s();
         request.metadata_mut().insert(FORWARDED_BY, self.access.forwarding.pass(node, now_s));
-        request.set_timeout(ANSWER_TIME_MAX);
+        request.set_timeout(RESPONSE_TIMEOUT);
         match client.report(request).await {
-            Ok(answer) => Some(answer.into_inner()),
+            Ok(response) => Some(response.into_inner()),
             Err(status) => {
                 debug!(node = node.0, %status, "failed to send node report");
                 None
@@ -213,30 +213,30 @@ impl Reporter {
     }
 
     /// Passes the leader preferences to the shards, and records whether the node may exit.
-    fn follow(&self, answer: &ReportResponse) {
-        let preferred = answer.preferred.iter();
+    fn follow(&self, response: &ReportResponse) {
+        let preferred = response.preferred.iter();
         let preferred: BTreeMap<ShardId, ReplicaId> =
             preferred.map(|one| (ShardId(one.shard), ReplicaId(one.replica_id))).collect();
         if !preferred.is_empty() {
             self.access.shards.set_preferred_leaders(preferred);
         }
-        self.may_leave.send_replace(answer.may_leave);
+        self.may_leave.send_replace(response.may_leave);
     }
 }
 
 /// The node that accepted the report and that a quorum of voters names as the leader of `_system`.
-fn find_leader(answers: &BTreeMap<NodeId, ReportResponse>, voters: &VoterSets) -> Option<NodeId> {
-    let taken = answers.iter().filter(|(_, answer)| answer.is_taken);
-    taken.map(|(node, _)| *node).find(|node| is_followed(*node, answers, voters))
+fn find_leader(responses: &BTreeMap<NodeId, ReportResponse>, voters: &VoterSets) -> Option<NodeId> {
+    let taken = responses.iter().filter(|(_, response)| response.is_taken);
+    taken.map(|(node, _)| *node).find(|node| is_followed(*node, responses, voters))
 }
 
 /// True if a quorum of voters names this node as the leader of `_system`. Node 0 means no leader.
 fn is_followed(
     leader: NodeId,
-    answers: &BTreeMap<NodeId, ReportResponse>,
+    responses: &BTreeMap<NodeId, ReportResponse>,
     voters: &VoterSets,
 ) -> bool {
-    let naming = answers.iter().filter(|(_, answer)| answer.leader == leader.0);
+    let naming = responses.iter().filter(|(_, response)| response.leader == leader.0);
     leader.0 != 0 && voters.has_majority_in_one(&naming.map(|(node, _)| *node).collect())
 }
 
@@ -261,16 +261,16 @@ mod tests {
 
     #[test]
     fn find_leader_requires_quorum_of_followers() {
-        let find = |answers: &[(u64, bool, u64)], voters| {
-            let answer =
+        let find = |responses: &[(u64, bool, u64)], voters| {
+            let response =
                 |is_taken, leader| ReportResponse { is_taken, leader, ..Default::default() };
-            let answers = answers
+            let responses = responses
                 .iter()
-                .map(|&(node, is_taken, leader)| (NodeId(node), answer(is_taken, leader)));
+                .map(|&(node, is_taken, leader)| (NodeId(node), response(is_taken, leader)));
             let voters =
                 (1..=voters).map(|node| ShardReplica::founding(NodeId(node), ReplicaId(node)));
             let system = ShardEntity { id: ShardId::SYSTEM, epoch: 1, replicas: voters.collect() };
-            find_leader(&answers.collect(), &VoterSets::of(&system)).map(|node| node.0)
+            find_leader(&responses.collect(), &VoterSets::of(&system)).map(|node| node.0)
         };
         assert_eq!(find(&[(1, true, 1)], 1), Some(1));
         assert_eq!(find(&[(1, true, 1)], 3), None, "it lies, or the others have not answered yet");

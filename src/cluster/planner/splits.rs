@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 use crate::cluster::ClusterAccess;
 use crate::cluster::commands::propose_system;
-use crate::cluster::hand_over::hand_over;
+use crate::cluster::vault_move::move_vaults;
 
 /// Maximum expected write pause of a vault move. Higher than for operators, who can retry at a quieter time, which a
 /// hot shard never has.
@@ -100,7 +100,7 @@ async fn move_vault_batch(
             return Ok(());
         }
         let request = BeginHandOver { source, target, vaults };
-        match hand_over(access, request, PAUSE_MAX, VAULT_MOVE_TIMEOUT).await {
+        match move_vaults(access, request, PAUSE_MAX, VAULT_MOVE_TIMEOUT).await {
             Ok(moved) if moved.owner == target => return Ok(()),
             Ok(_) => obstacle = "a node did not confirm in time".to_owned(),
             Err(error) => obstacle = error.to_string(),

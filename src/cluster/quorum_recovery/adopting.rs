@@ -16,7 +16,7 @@ use tracing::{error, info, warn};
 
 use super::recovery_of;
 use crate::cluster::ClusterAccess;
-use crate::cluster::hand_over::catch_up;
+use crate::cluster::vault_move::catch_up;
 use crate::shards::propose_own;
 
 /// Number of vaults that are processed concurrently.

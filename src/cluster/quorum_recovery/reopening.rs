@@ -20,8 +20,8 @@ use super::adopting::{Adoptions, adopt_missed};
 use super::closed_vaults::is_closed;
 use super::{ClusterAccess, recovery_of};
 use crate::cluster::commands::{propose_anywhere, system_entry};
-use crate::cluster::described::{VaultStep, are_taken, new_voters_confirm};
-use crate::cluster::hand_over::catch_up;
+use crate::cluster::replica_probe::{VaultStep, are_taken, new_voters_confirm};
+use crate::cluster::vault_move::catch_up;
 use crate::shards::propose_to_vault;
 
 /// The actor that is recorded in recovery blocks.
@@ -69,7 +69,7 @@ pub(super) async fn reopen(access: &ClusterAccess, recovery: &RecoveryEntity) {
 
 /// True if the shard is the source or target of a vault move, according to the cached metadata.
 fn hands_over(access: &ClusterAccess, shard: ShardId) -> bool {
-    let records = access.directory.copy.hand_overs();
+    let records = access.directory.copy.vault_moves();
     records
         .iter()
         .any(|record| HandOverEntity::decode(record).map_or(true, |record| record.involves(shard)))

@@ -15,8 +15,8 @@ use ledger_types::{NodeId, ReplicaId, ShardId, VaultRef};
 use tokio::task::JoinSet;
 
 use crate::cluster::ClusterAccess;
-use crate::cluster::described::{SHARDS_DESCRIBED_MAX, ask_replicas};
 use crate::cluster::majority::VoterSets;
+use crate::cluster::replica_probe::{SHARDS_DESCRIBED_MAX, probe_replicas};
 use crate::membership::{PeerState, gone_after};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -66,9 +66,9 @@ pub async fn lost_shards(
         here.for_each(|one| wanted.entry(one.node).or_default().push(shard.id));
     }
     let mut found: BTreeMap<ShardId, Vec<Survivor>> = BTreeMap::new();
-    let answers = describe_all(access, wanted).await;
-    check_lost(lost, |_| false, &answers)?;
-    for (node, described) in answers {
+    let responses = describe_all(access, wanted).await;
+    check_lost(lost, |_| false, &responses)?;
+    for (node, described) in responses {
         for (shard, replica) in described.into_iter().flatten() {
             found.entry(shard).or_default().extend(survivor(node, &replica));
         }
@@ -102,13 +102,13 @@ async fn describe_all(
     access: &ClusterAccess,
     wanted: BTreeMap<NodeId, Vec<ShardId>>,
 ) -> Vec<(NodeId, Described)> {
-    let mut answers = JoinSet::new();
+    let mut responses = JoinSet::new();
     for (node, shards) in wanted {
         let access = access.clone();
-        answers.spawn(async move {
+        responses.spawn(async move {
             let mut described = Vec::with_capacity(shards.len());
             for some in shards.chunks(SHARDS_DESCRIBED_MAX) {
-                match ask_replicas(&access, node, some).await {
+                match probe_replicas(&access, node, some).await {
                     Some(replicas) => described.extend(some.iter().copied().zip(replicas)),
                     None => return (node, None),
                 }
@@ -116,16 +116,16 @@ async fn describe_all(
             (node, Some(described))
         });
     }
-    answers.join_all().await
+    responses.join_all().await
 }
 
 /// Errors unless the unresponsive nodes are exactly those in `lost`. Removed nodes need not be listed.
 fn check_lost(
     lost: &BTreeSet<NodeId>,
     is_removed: impl Fn(NodeId) -> bool,
-    answers: &[(NodeId, Described)],
+    responses: &[(NodeId, Described)],
 ) -> Result<(), PlanBlocker> {
-    for (node, described) in answers {
+    for (node, described) in responses {
         let node = *node;
         match (described, lost.contains(&node)) {
             (Some(_), true) => return Err(PlanBlocker::NodeAlive { node }),
@@ -159,16 +159,16 @@ pub async fn recover_directory(
             return Err(refused);
         }
         let nodes = status.replicas.iter().map(|one| (one.node, vec![shard])).collect();
-        let answers = describe_all(access, nodes).await;
-        check_lost(lost, |node| access.directory.is_removed(node), &answers)?;
-        for (node, _) in answers.iter().filter(|(_, described)| described.is_none()) {
+        let responses = describe_all(access, nodes).await;
+        check_lost(lost, |node| access.directory.is_removed(node), &responses)?;
+        for (node, _) in responses.iter().filter(|(_, described)| described.is_none()) {
             let entity = access.directory.copy.node(*node);
             if entity.is_some_and(|entity| peers.silent_for(entity.store_id) < gone_after()) {
                 return Err(PlanBlocker::NodeAlive { node: *node });
             }
         }
         let there =
-            answers.iter().filter_map(|(node, described)| Some((*node, described.as_ref()?)));
+            responses.iter().filter_map(|(node, described)| Some((*node, described.as_ref()?)));
         let replicas = there.filter_map(|(node, described)| survivor(node, &described.first()?.1));
         let survivors: Vec<Survivor> = replicas.collect();
         let alive: BTreeSet<NodeId> = survivors.iter().map(|one| one.node).collect();
@@ -207,10 +207,10 @@ mod tests {
 
     #[test]
     fn lost_nodes_must_match_unresponsive_nodes() {
-        let answers = [(NodeId(1), Some(Vec::new())), (NodeId(2), None), (NodeId(3), None)];
+        let responses = [(NodeId(1), Some(Vec::new())), (NodeId(2), None), (NodeId(3), None)];
         let check = |lost: &[u64]| {
             let lost = lost.iter().copied().map(NodeId).collect();
-            check_lost(&lost, |one| one == NodeId(3), &answers)
+            check_lost(&lost, |one| one == NodeId(3), &responses)
         };
         assert_eq!(check(&[2]), Ok(()), "node 3 was removed before");
         assert_eq!(check(&[2, 3, 9]), Ok(()));

@@ -21,7 +21,7 @@ use super::{Backlog, Subject, system};
 use crate::cluster::ClusterAccess;
 use crate::cluster::bundle_link::{first_unlinked, make_link};
 use crate::cluster::commands::{propose_anywhere, system_entry};
-use crate::cluster::side_tasks::KeyedTasks;
+use crate::cluster::keyed_tasks::KeyedTasks;
 
 /// Starts the replica replacements that are due. Must be called on the leader of `_system`.
 pub(super) async fn replace_replicas(access: &ClusterAccess) -> Backlog {

@@ -18,7 +18,7 @@ use tracing::{debug, info, warn};
 
 use crate::cluster::ClusterAccess;
 use crate::cluster::commands::{propose_anywhere, system_entry};
-use crate::cluster::described::SHARDS_DESCRIBED_MAX;
+use crate::cluster::replica_probe::SHARDS_DESCRIBED_MAX;
 
 /// Delay before an unconfirmed tombstone is checked with the voters again.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);

@@ -17,9 +17,9 @@ use tracing::warn;
 use super::system;
 use crate::cluster::ClusterAccess;
 use crate::cluster::commands::propose_anywhere;
-use crate::cluster::described::{VaultStep, are_taken};
 use crate::cluster::feature_level::is_elastic;
-use crate::cluster::side_tasks::KeyedTasks;
+use crate::cluster::keyed_tasks::KeyedTasks;
+use crate::cluster::replica_probe::{VaultStep, are_taken};
 
 /// Initial retry backoff of a failed step; it doubles with each attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(10);

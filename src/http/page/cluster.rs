@@ -13,7 +13,7 @@ use crate::api::Api;
 use crate::error::Failure;
 
 /// Overall timeout for querying all nodes.
-const ANSWER_TIME_MAX: Duration = Duration::from_millis(1_500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Queries the status of all nodes.
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl Survey {
         let unusable =
             |_: ClientError| Failure::Internal("no usable node address for the web page");
         let client = self.client(api).map_err(unusable)?;
-        let health = ClusterHealth::of(&client.ask_nodes(ANSWER_TIME_MAX).await);
+        let health = ClusterHealth::of(&client.ask_nodes(RESPONSE_TIMEOUT).await);
         let mut state = health.to_json();
         let context = api.slot().peek();
         state["node"] = json!(api.node_name());

@@ -25,12 +25,12 @@ pub(super) async fn list(api: &Api, after: Option<Vec<u8>>) -> Result<Value, Fai
         ..v1::ListVaultsRequest::default()
     });
     request.set_timeout(LIST_TIMEOUT);
-    let answer = Box::pin(api.list_vaults(request)).await?.into_inner();
+    let response = Box::pin(api.list_vaults(request)).await?.into_inner();
     let context = api.slot().get()?;
-    let vaults = answer.vaults.iter().map(|vault| vault_json(context, vault));
+    let vaults = response.vaults.iter().map(|vault| vault_json(context, vault));
     Ok(json!({
         "vaults": vaults.collect::<Vec<Value>>(),
-        "next": answer.next_page_token.map(hex::encode),
+        "next": response.next_page_token.map(hex::encode),
     }))
 }
 

@@ -24,8 +24,8 @@ fn request(
     pieces: &[Vec<u8>],
     arrival: Arrival,
 ) -> (RequestBody, RequestPermit) {
-    let place = caller.begin(Side::Client).unwrap();
-    (RequestBody::new(stuck(pieces.to_vec()), &place, arrival), place)
+    let permit = caller.begin(Side::Client).unwrap();
+    (RequestBody::new(stuck(pieces.to_vec()), &permit, arrival), permit)
 }
 
 async fn next<B>(body: &mut B) -> Option<Result<Frame<Bytes>, Status>>
@@ -70,14 +70,14 @@ async fn stalled_message_times_out_and_releases_memory() {
     let (caller, held) = lone_caller(64 << 20);
     let half = message(1 << 20)[..1 << 19].to_vec();
     let arrival = Arrival::Whole(SOON);
-    let (mut body, place) = request(&caller, &[half], arrival);
+    let (mut body, permit) = request(&caller, &[half], arrival);
     next(&mut body).await.unwrap().unwrap();
     assert_eq!(held(), 1 << 19);
     let begun = std::time::Instant::now();
     let status = next(&mut body).await.unwrap().unwrap_err();
     assert_eq!(why(&status), (Code::DeadlineExceeded, "DEADLINE_EXCEEDED".to_owned()));
     assert!(begun.elapsed() >= SOON / 2);
-    drop((body, place));
+    drop((body, permit));
     assert_eq!(held(), 0);
 }
 
@@ -116,9 +116,9 @@ async fn corrupt_message_between_nodes_is_rejected() {
     let read = async |bytes: &[u8], step: usize| {
         let pieces: Vec<_> =
             bytes.chunks(step).map(|piece| Ok::<_, Infallible>(piece.to_vec())).collect();
-        let place = caller.begin(Side::Client).unwrap();
+        let permit = caller.begin(Side::Client).unwrap();
         let body = axum::body::Body::from_stream(tokio_stream::iter(pieces));
-        let body = RequestBody::new(Body::new(body), &place, Arrival::Whole(100 * SOON));
+        let body = RequestBody::new(Body::new(body), &permit, Arrival::Whole(100 * SOON));
         let (mut body, mut handed_on) = (body.with_checksums(), 0);
         while let Some(frame) = next(&mut body).await {
             handed_on += frame?.into_data().unwrap().len();
@@ -128,10 +128,10 @@ async fn corrupt_message_between_nodes_is_rejected() {
     for step in [1, 100, 1000] {
         assert_eq!(read(&whole, step).await.unwrap(), whole.len());
         // The compression flag, the length from its highest to its lowest byte, the message and the checksum.
-        for place in [0, 1, 2, 3, 4, 5, 200, whole.len() - 1] {
+        for permit in [0, 1, 2, 3, 4, 5, 200, whole.len() - 1] {
             for bit in [1, 0x80] {
                 let mut changed = whole.clone();
-                changed[place] ^= bit;
+                changed[permit] ^= bit;
                 let status = read(&changed, step).await.unwrap_err();
                 assert_eq!(why(&status), (Code::Unavailable, "MESSAGE_DAMAGED".to_owned()));
             }
@@ -164,15 +164,15 @@ async fn request_body_over_memory_limit_is_rejected_with_reason() {
 #[tokio::test]
 async fn response_is_charged_until_sent_and_rejected_only_if_large() {
     let (caller, held) = lone_caller(4 << 20);
-    let answer = |len: usize| {
-        let place = caller.begin(Side::Client).unwrap();
-        MeteredResponseBody::new(stuck(vec![vec![1; len]]), place)
+    let response = |len: usize| {
+        let permit = caller.begin(Side::Client).unwrap();
+        MeteredResponseBody::new(stuck(vec![vec![1; len]]), permit)
     };
-    let mut large = answer(1 << 20);
+    let mut large = response(1 << 20);
     let unread = next(&mut large).await.unwrap().unwrap();
     drop(large);
     assert_eq!(held(), 1 << 20, "the client has not read it");
-    let mut second = answer(2 << 20);
+    let mut second = response(2 << 20);
     let trailers = next(&mut second).await.unwrap().unwrap().into_trailers().unwrap();
     let status = Status::from_header_map(&trailers).unwrap();
     assert_eq!(why(&status), (Code::ResourceExhausted, "OVERLOADED".to_owned()));
@@ -181,12 +181,13 @@ async fn response_is_charged_until_sent_and_rejected_only_if_large() {
     // Responses to writes are always sent.
     let mut more = Vec::new();
     for _ in 0..20 {
-        let place = caller.begin(Side::Client);
-        let Some(place) = place else { break };
-        let mut body = MeteredResponseBody::new(stuck(vec![vec![1; ANSWER_BYTES_FREE]]), place);
+        let permit = caller.begin(Side::Client);
+        let Some(permit) = permit else { break };
+        let mut body =
+            MeteredResponseBody::new(stuck(vec![vec![1; UNMETERED_RESPONSE_BYTES]]), permit);
         more.push(next(&mut body).await.unwrap().unwrap().into_data().unwrap());
     }
-    assert!(more.iter().all(|data| data.len() == ANSWER_BYTES_FREE));
+    assert!(more.iter().all(|data| data.len() == UNMETERED_RESPONSE_BYTES));
     drop((unread, more));
     assert_eq!(held(), 0);
 }

@@ -86,7 +86,7 @@ impl Acceptor {
     }
 
     fn admit(&self, stream: TcpStream, address: SocketAddr) -> Option<Connection> {
-        let (caller, displaced) = self.connections.join(address)?;
+        let (caller, evicted) = self.connections.join(address)?;
         if let Ok(reached) = stream.local_addr() {
             caller.reached.get_or_init(|| reached);
         }
@@ -98,7 +98,7 @@ impl Acceptor {
             Some(certificates) => Socket::Opening(Box::pin(open(stream, certificates.clone()))),
             None => Socket::Open(Box::new(stream)),
         };
-        Some(Connection::new(socket, caller, displaced, self.handshake))
+        Some(Connection::new(socket, caller, evicted, self.handshake))
     }
 
     /// Accepts only the node's own user and root. The socket's mode enforces the same, but its directory may be copied.
@@ -109,10 +109,10 @@ impl Acceptor {
         }
         // A loopback address that no TCP connection can have.
         let here = SocketAddr::from((Ipv6Addr::LOCALHOST, 0));
-        let (caller, displaced) = self.connections.join_unlimited(here)?;
+        let (caller, evicted) = self.connections.join_unlimited(here)?;
         caller.reached.get_or_init(|| here);
         caller.identify(Identity::local());
-        Some(Connection::new(Socket::Open(Box::new(stream)), caller, displaced, self.handshake))
+        Some(Connection::new(Socket::Open(Box::new(stream)), caller, evicted, self.handshake))
     }
 }
 

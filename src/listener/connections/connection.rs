@@ -35,13 +35,13 @@ pub enum Handshake {
 
 /// A connection that has not completed its handshake.
 #[derive(Debug)]
-struct Greeting {
+struct PendingHandshake {
     handshake: Handshake,
     bytes: usize,
     timeout_timer: Pin<Box<Sleep>>,
 }
 
-impl Greeting {
+impl PendingHandshake {
     fn is_over(&self, caller: &Caller) -> bool {
         match self.handshake {
             Handshake::Http2 => self.bytes >= HTTP2_HANDSHAKE_BYTES,
@@ -55,26 +55,35 @@ pub struct Connection {
     socket: Socket,
     caller: Arc<Caller>,
     /// `None` once it has been evicted.
-    displaced: Option<oneshot::Receiver<()>>,
-    greeting: Option<Greeting>,
+    evicted: Option<oneshot::Receiver<()>>,
+    pending_handshake: Option<PendingHandshake>,
     /// Only for HTTP/2, whose task always ends a poll with a read.
     unsent: Option<WriteBuffer>,
 }
 
 impl Connection {
-    /// Wraps `socket`. The connection ends on a handshake timeout or when `displaced` signals its eviction.
+    /// Wraps `socket`. The connection ends on a handshake timeout or when `evicted` signals its eviction.
     pub(super) fn new(
         socket: Socket,
         caller: Arc<Caller>,
-        displaced: oneshot::Receiver<()>,
+        evicted: oneshot::Receiver<()>,
         handshake: Handshake,
     ) -> Connection {
         let time = Duration::from_millis(HANDSHAKE_MS_MAX);
-        let greeting =
-            Greeting { handshake, bytes: 0, timeout_timer: Box::pin(tokio::time::sleep(time)) };
+        let pending_handshake = PendingHandshake {
+            handshake,
+            bytes: 0,
+            timeout_timer: Box::pin(tokio::time::sleep(time)),
+        };
         let unsent = (handshake == Handshake::Http2)
             .then(|| WriteBuffer::new(caller.hold_unchecked(Side::Client, 0)));
-        Connection { socket, caller, displaced: Some(displaced), greeting: Some(greeting), unsent }
+        Connection {
+            socket,
+            caller,
+            evicted: Some(evicted),
+            pending_handshake: Some(pending_handshake),
+            unsent,
+        }
     }
 
     /// Returns the remote end.
@@ -111,7 +120,7 @@ impl Connection {
     /// The write buffer and its stream, once the connection is open.
     fn buffered(&mut self) -> Option<(&mut WriteBuffer, &mut Box<dyn ByteStream>)> {
         match (&mut self.unsent, &mut self.socket) {
-            (Some(unsent), Socket::Open(stream)) if self.greeting.is_none() => {
+            (Some(unsent), Socket::Open(stream)) if self.pending_handshake.is_none() => {
                 Some((unsent, stream))
             }
             _ => None,
@@ -120,21 +129,21 @@ impl Connection {
 
     /// True if nothing more may be read.
     fn poll_end(&mut self, context: &mut Context<'_>) -> bool {
-        let Some(displaced) = &mut self.displaced else { return true };
-        if Pin::new(displaced).poll(context).is_ready() {
-            self.displaced = None;
+        let Some(evicted) = &mut self.evicted else { return true };
+        if Pin::new(evicted).poll(context).is_ready() {
+            self.evicted = None;
             return true;
         }
-        let Some(greeting) = &mut self.greeting else { return false };
-        if greeting.is_over(&self.caller) {
-            self.greeting = None;
+        let Some(pending_handshake) = &mut self.pending_handshake else { return false };
+        if pending_handshake.is_over(&self.caller) {
+            self.pending_handshake = None;
             return false;
         }
-        if greeting.timeout_timer.as_mut().poll(context).is_pending() {
+        if pending_handshake.timeout_timer.as_mut().poll(context).is_pending() {
             return false;
         }
         self.caller.connections.metrics.silent.inc();
-        self.displaced = None;
+        self.evicted = None;
         true
     }
 }
@@ -172,8 +181,8 @@ impl AsyncRead for Connection {
         {
             unsent.on_idle(stream, context)?;
         }
-        if let Some(greeting) = &mut self.greeting {
-            greeting.bytes += buffer.filled().len() - before;
+        if let Some(pending_handshake) = &mut self.pending_handshake {
+            pending_handshake.bytes += buffer.filled().len() - before;
         }
         polled
     }
@@ -263,14 +272,15 @@ mod tests {
         let mut silent = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         let (caller, _) = lone_caller(1 << 20);
-        let (_kept, displaced) = oneshot::channel();
+        let (_kept, evicted) = oneshot::channel();
         let timeout_timer = Box::pin(tokio::time::sleep(Duration::from_millis(10)));
-        let greeting = Greeting { handshake: Handshake::Http2, bytes: 0, timeout_timer };
+        let pending_handshake =
+            PendingHandshake { handshake: Handshake::Http2, bytes: 0, timeout_timer };
         let mut connection = Connection {
             socket: Socket::Opening(Box::pin(open(stream, Arc::new(localhost())))),
             caller,
-            displaced: Some(displaced),
-            greeting: Some(greeting),
+            evicted: Some(evicted),
+            pending_handshake: Some(pending_handshake),
             unsent: None,
         };
         let refused = connection.write_all(b"settings").await.unwrap_err();

@@ -33,11 +33,11 @@ fn full_table_evicts_longest_idle_connection() {
     assert_eq!(closed, [false, false, true, false]);
     assert_eq!(all.metrics.open.get(), 3);
 
-    let places: Vec<_> =
+    let permits: Vec<_> =
         joined.iter().map(|(caller, _)| caller.begin(Side::Client).unwrap()).collect();
     assert!(all.join(from("10.0.0.3")).is_none(), "all are busy");
     assert_eq!((all.metrics.refused.get(), all.metrics.displaced.get()), (1, 1));
-    drop((busy, places));
+    drop((busy, permits));
     // Leaving twice, or after an eviction, must not free another connection's slot.
     for (caller, _) in &joined {
         all.leave(caller);
@@ -98,13 +98,13 @@ fn memory_budget_leaves_some_for_next_connection() {
 fn memory_already_in_use_is_charged_not_rejected() {
     let all = connections(1, 1);
     let (caller, _close) = all.join(from("10.0.0.1")).unwrap();
-    let mut place = caller.begin(Side::Client).unwrap();
-    place.set_message_bytes(100 * MIB);
+    let mut permit = caller.begin(Side::Client).unwrap();
+    permit.set_message_bytes(100 * MIB);
     assert!(caller.hold(Side::Client, 1).is_none());
-    place.set_message_bytes(0);
+    permit.set_message_bytes(0);
     assert_eq!(all.metrics.request_bytes[0].get(), REQUEST_BYTES_MIN.cast_signed());
     assert!(caller.hold(Side::Client, 1).is_some());
-    drop(place);
+    drop(permit);
     assert_eq!(all.metrics.request_bytes[0].get(), 0);
 }
 

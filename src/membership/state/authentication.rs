@@ -17,7 +17,7 @@ use super::PeerState;
 use super::live::Speaker;
 use crate::membership::promises::BootstrapState;
 use crate::membership::proof::{Purpose, Statement};
-use crate::membership::services::{AddressBook, Membership};
+use crate::membership::services::{Membership, PeerResolver};
 
 /// The side of the handshake that sent an identity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,12 +57,12 @@ impl AuthenticatedPeer {
 }
 
 impl PeerState {
-    /// Authenticates the sender of a handshake. A node that `book` does not know is rejected with a retryable reason.
+    /// Authenticates the sender of a handshake. A node that `resolver` does not know is rejected with a retryable reason.
     pub(super) fn authenticate(
         &self,
         identity: Option<&PeerIdentity>,
         side: HandshakeSide<'_>,
-        book: &dyn AddressBook,
+        resolver: &dyn PeerResolver,
     ) -> Result<AuthenticatedPeer, Box<Refusal>> {
         let Some(identity) = identity else {
             return Err(
@@ -77,7 +77,7 @@ impl PeerState {
         };
         let statement = Statement::new(purpose, self.local.store, challenge);
         let statement = statement.with_identity(identity, "");
-        let key = self.registered_key(identity, book)?;
+        let key = self.registered_key(identity, resolver)?;
         if side == HandshakeSide::Request {
             self.check_fresh(&proof)?;
         }
@@ -91,18 +91,18 @@ impl PeerState {
         Err(self.refusal(RefusalReason::Unspecified, detail))
     }
 
-    /// Authenticates the sender of a join request that names a registered node. `None` if `book` does not know the
+    /// Authenticates the sender of a join request that names a registered node. `None` if `resolver` does not know the
     /// node; the leader of `_system` then decides by the store ID and the join secret.
     pub(crate) fn authenticate_join(
         &self,
         request: &JoinRequest,
-        book: &dyn AddressBook,
+        resolver: &dyn PeerResolver,
     ) -> Result<Option<AuthenticatedPeer>, Box<Refusal>> {
-        if book.membership(NodeId(request.node_id)) == Membership::Unknown {
+        if resolver.membership(NodeId(request.node_id)) == Membership::Unknown {
             return Ok(None);
         }
         let identity = self.join_identity(request);
-        let Some(key) = self.registered_key(&identity, book)? else { return Ok(None) };
+        let Some(key) = self.registered_key(&identity, resolver)? else { return Ok(None) };
         let proof = request.proof.clone().unwrap_or_default();
         self.check_fresh(&proof)?;
         self.verify(&identity, &self.join_statement(request, &proof), &proof, &key).map(Some)
@@ -132,17 +132,17 @@ impl PeerState {
     fn registered_key(
         &self,
         identity: &PeerIdentity,
-        book: &dyn AddressBook,
+        resolver: &dyn PeerResolver,
     ) -> Result<Option<[u8; 32]>, Box<Refusal>> {
         let (node, store) = (NodeId(identity.node_id), self.parse_store(&identity.store_id)?);
         if node == NodeId(0) || store == self.local.store {
             let detail = "the peer has this node's store ID, or no node ID";
             return Err(self.refusal(RefusalReason::Malformed, detail));
         }
-        match book.membership(node) {
+        match resolver.membership(node) {
             Membership::Unknown => Ok(None),
             Membership::Member(known) | Membership::Removed(known) if known == store => {
-                Ok(book.public_key(node))
+                Ok(resolver.public_key(node))
             }
             Membership::Member(_) | Membership::Removed(_) => {
                 let detail = "store ID does not match the one registered for that node";

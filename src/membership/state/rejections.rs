@@ -123,7 +123,7 @@ impl PeerState {
     /// Handles a rejection by a peer. The node stops permanently once a quorum of `_system` voters reports that its
     /// store was removed, copied or rolled back. Fewer rejections are logged and counted in
     /// `ledger_peer_rejecting_voters`, and the node keeps retrying.
-    pub(crate) fn turned_away(&self, refusal: &Refusal) {
+    pub(crate) fn handle_rejection(&self, refusal: &Refusal) {
         let BootstrapState::Member(own) = self.standing() else { return };
         let own_process = self.speaker();
         let voters = self.voters();

@@ -60,7 +60,7 @@ async fn handshake_rejects_copy_after_peer_restart() {
     let reason = |state: &PeerState| {
         let (to, challenge) = (second.state.local().store, again.draw_challenge());
         let identity = state.prove(state.identity(), Purpose::Introduce, to, &challenge);
-        let checked = again.check_handshake(Some(&identity), &*second.book);
+        let checked = again.check_handshake(Some(&identity), &*second.resolver);
         checked.err().map(|refusal| refusal.reason())
     };
     assert_eq!(reason(&twin), Some(RefusalReason::RolledBack));
@@ -109,27 +109,27 @@ async fn rejection_stops_node_only_with_quorum() {
     let removed = |by| turn_away(by, &first.state, RefusalReason::Removed, 0xcc);
     let reported = || first.state.metrics().snapshot().rejecting_voters;
     for _ in 0..3 {
-        first.state.turned_away(&removed(&second));
+        first.state.handle_rejection(&removed(&second));
     }
     assert_eq!((first.state.fault(), reported()), (None, 1), "one may lie, as often as it likes");
 
     // A rejection cannot be forged in another voter's name, and it does not apply to another process.
     let mut forged = removed(&second);
     forged.store_id = third.state.local().store.0.to_vec();
-    first.state.turned_away(&forged);
+    first.state.handle_rejection(&forged);
     let other = turn_away(&third, &copy(&first, 7), RefusalReason::Removed, 0xcc);
-    first.state.turned_away(&other);
+    first.state.handle_rejection(&other);
     let no_voter = TestNode::start(4, 2, MemoryRows::new()).await;
-    first.state.turned_away(&removed(&no_voter));
+    first.state.handle_rejection(&removed(&no_voter));
     assert_eq!((first.state.fault(), reported()), (None, 1));
 
     let introduced = introduction(&first, &second.state, |_| ()).await;
-    let peer = first.state.check_handshake(Some(&introduced), &*first.book).expect("a member");
+    let peer = first.state.check_handshake(Some(&introduced), &*first.resolver).expect("a member");
     first.state.accepted_by(&peer);
     assert_eq!(reported(), 0, "it was let in again");
-    first.state.turned_away(&removed(&third));
+    first.state.handle_rejection(&removed(&third));
     assert_eq!(first.state.fault(), None);
-    first.state.turned_away(&removed(&second));
+    first.state.handle_rejection(&removed(&second));
     assert!(matches!(stops(&first.state).await, StateError::Removed { .. }));
 }
 
@@ -171,9 +171,9 @@ async fn join_signed_with_unregistered_key_changes_nothing() {
     let writes = second.rows.writes();
     let (to, challenge) = (second.state.local().store, second.state.draw_challenge());
     let request = impostor(&first, 99).join_request(ClusterId([0xcc; 16]), to, &challenge);
-    let answer = second.client().await.join(request).await.expect("answers").into_inner().answer;
+    let response = second.client().await.join(request).await.expect("answers").into_inner().answer;
     assert_eq!(second.rows.writes(), writes, "no boot counter is stored");
-    let Some(join_response::Answer::Refusal(refusal)) = answer else { panic!("{answer:?}") };
+    let Some(join_response::Answer::Refusal(refusal)) = response else { panic!("{response:?}") };
     assert_eq!(refusal.reason(), RefusalReason::Unproved);
     assert_eq!(second.directory.joined(), []);
     assert_eq!(second.state.registry().new_address(NodeId(1)), None);
@@ -184,11 +184,11 @@ async fn join_signed_with_unregistered_key_changes_nothing() {
 async fn rejection_is_not_signed_for_unverified_store() {
     let (first, second) = pair().await;
     // A removed node still has its key, and has seen the identities of running processes.
-    second.book.set(NodeId(3), "127.0.0.1:1", Membership::Removed(StoreId([3; 16])));
+    second.resolver.set(NodeId(3), "127.0.0.1:1", Membership::Removed(StoreId([3; 16])));
     let victim = PeerIdentity { node_id: 3, ..first.state.identity() };
     let claimed = introduction(&second, &impostor(&first, 3), |own| *own = victim).await;
-    let refusal = second.state.check_handshake(Some(&claimed), &*second.book).unwrap_err();
-    first.state.turned_away(&refusal);
+    let refusal = second.state.check_handshake(Some(&claimed), &*second.resolver).unwrap_err();
+    first.state.handle_rejection(&refusal);
     assert_eq!(first.state.fault(), None, "a relayed refusal does not stop the victim");
     assert!(refusal.signature.is_empty());
 }
@@ -199,7 +199,7 @@ async fn rejection_stops_removed_node_mid_stream() {
     let outbound = first.transport(&first.state, limits());
     outbound.send(vec![message(1, Lane::Data, 1)]);
     second.sink.wait("the stream is open", |sink| sink.messages.lock().len() == 1).await;
-    second.book.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
+    second.resolver.set(NodeId(1), &first.address, Membership::Removed(first.state.local().store));
     outbound.send(vec![message(2, Lane::Data, 1)]);
     let fault = stops(&first.state).await;
     assert!(matches!(fault, StateError::Removed { .. }), "{fault:?}");
@@ -211,25 +211,25 @@ async fn rejection_stops_removed_node_mid_stream() {
 async fn rejection_counts_only_from_own_cluster() {
     let (first, second) = pair().await;
     let refusal = |reason, cluster| turn_away(&second, &first.state, reason, cluster);
-    first.state.turned_away(&refusal(RefusalReason::Removed, 0xdd));
-    first.state.turned_away(&refusal(RefusalReason::RolledBack, 0xdd));
+    first.state.handle_rejection(&refusal(RefusalReason::Removed, 0xdd));
+    first.state.handle_rejection(&refusal(RefusalReason::RolledBack, 0xdd));
     for reason in [RefusalReason::UnknownStore, RefusalReason::NotBootstrapped] {
-        first.state.turned_away(&refusal(reason, 0xcc));
+        first.state.handle_rejection(&refusal(reason, 0xcc));
     }
     let unsigned = Refusal { signature: Vec::new(), ..refusal(RefusalReason::Removed, 0xcc) };
-    first.state.turned_away(&unsigned);
+    first.state.handle_rejection(&unsigned);
     assert_eq!(first.state.fault(), None);
 
     // Distrusting the other node is no reason to stop either.
-    first.book.set(NodeId(2), &second.address, Membership::Removed(second.state.local().store));
+    first.resolver.set(NodeId(2), &second.address, Membership::Removed(second.state.local().store));
     let outbound = first.transport(&first.state, limits());
     outbound.send(vec![message(1, Lane::Data, 1)]);
     let reported = |sink: &TestSink| sink.unreachable.lock().contains(&NodeId(2));
     first.sink.wait("the loss is reported", reported).await;
     assert_eq!(first.state.fault(), None);
 
-    first.state.turned_away(&refusal(RefusalReason::Removed, 0xcc));
-    first.state.turned_away(&refusal(RefusalReason::RolledBack, 0xcc));
+    first.state.handle_rejection(&refusal(RefusalReason::Removed, 0xcc));
+    first.state.handle_rejection(&refusal(RefusalReason::RolledBack, 0xcc));
     let expected = StateError::Removed { detail: "so it says".to_owned() };
     assert_eq!(first.state.fault(), Some(expected), "the first reason counts");
 }

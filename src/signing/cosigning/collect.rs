@@ -30,7 +30,7 @@ use crate::transport::channels::NodeChannel;
 
 /// Timeout for collecting enough cosignatures.
 const COLLECT_TIMEOUT: Duration = Duration::from_millis(1_500);
-const ANSWER_MAX: Duration = Duration::from_millis(1_200);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_200);
 /// Remaining timeout for the other voters once one reports later blocks. A prompt retry with those blocks is more
 /// likely to succeed.
 const OUTDATED_TIMEOUT: Duration = Duration::from_millis(50);
@@ -164,21 +164,21 @@ pub async fn collect(
     }
     let mut give_up_at = Instant::now() + COLLECT_TIMEOUT;
     while !voters.is_enough_for_all(&keys) {
-        let Ok(Some(answer)) = timeout_at(give_up_at, asked.join_next()).await else { break };
-        match answer.expect("a cosign request task neither panics nor is aborted") {
-            VoterAnswer::Line { line, public_key } => {
+        let Ok(Some(response)) = timeout_at(give_up_at, asked.join_next()).await else { break };
+        match response.expect("a cosign request task neither panics nor is aborted") {
+            VoterResponse::Line { line, public_key } => {
                 keys.insert(public_key);
                 lines.push(line);
             }
-            VoterAnswer::Contradiction => {
+            VoterResponse::Contradiction => {
                 services.signer.count_contradiction();
                 contradicting += 1;
             }
-            VoterAnswer::Outdated => {
+            VoterResponse::Outdated => {
                 outdated += 1;
                 give_up_at = give_up_at.min(Instant::now() + OUTDATED_TIMEOUT);
             }
-            VoterAnswer::Nothing => {}
+            VoterResponse::Nothing => {}
         }
     }
     let enough = voters.is_enough_for_one(&keys);
@@ -193,7 +193,7 @@ fn request(access: &ClusterAccess, shard: ShardId, state: LogHead) -> CosignInpu
 }
 
 /// The result of asking one voter.
-enum VoterAnswer {
+enum VoterResponse {
     Line {
         line: NoteSignature,
         public_key: [u8; 32],
@@ -211,23 +211,23 @@ async fn ask(
     voter: Voter,
     cosign: CosignInput,
     checkpoint: Arc<Checkpoint>,
-) -> VoterAnswer {
+) -> VoterResponse {
     let mut client = CosignersClient::new(channel);
-    let give_up_at = Instant::now() + ANSWER_MAX;
+    let give_up_at = Instant::now() + RESPONSE_TIMEOUT;
     let node = &voter.signer.name;
     loop {
         let remaining = give_up_at.saturating_duration_since(Instant::now());
         let mut request = Request::new(cosign.into());
         request.set_timeout(remaining);
-        let answer = match timeout(remaining, client.cosign(request)).await {
-            Err(_) => return VoterAnswer::Nothing,
+        let reply = match timeout(remaining, client.cosign(request)).await {
+            Err(_) => return VoterResponse::Nothing,
             Ok(Ok(response)) => response.into_inner().answer,
             Ok(Err(status)) => {
                 debug!(node, %status, "failed to request cosignature");
                 None
             }
         };
-        match answer {
+        match reply {
             Some(Answer::Cosigned(wire)) => {
                 let cosigned = cosigned(&wire).ok();
                 let line = cosigned.and_then(|(time, signature)| {
@@ -235,22 +235,22 @@ async fn ask(
                 });
                 let Some(line) = line else {
                     warn!(node, "voter returned an invalid cosignature");
-                    return VoterAnswer::Nothing;
+                    return VoterResponse::Nothing;
                 };
-                return VoterAnswer::Line { line, public_key: voter.signer.public_key };
+                return VoterResponse::Line { line, public_key: voter.signer.public_key };
             }
             Some(Answer::Refusal(refusal)) => match refusal.reason() {
                 Reason::Contradiction => {
                     let (origin, size) = (&checkpoint.origin, checkpoint.size);
                     error!(node, %origin, size, detail = refusal.detail,
                         "voter rejected cosign request: its vault history diverges");
-                    return VoterAnswer::Contradiction;
+                    return VoterResponse::Contradiction;
                 }
                 Reason::Behind => {}
-                Reason::Outdated => return VoterAnswer::Outdated,
+                Reason::Outdated => return VoterResponse::Outdated,
                 reason => {
                     debug!(node, ?reason, detail = refusal.detail, "voter rejected cosign request");
-                    return VoterAnswer::Nothing;
+                    return VoterResponse::Nothing;
                 }
             },
             None => {}

@@ -244,9 +244,9 @@ impl Download {
         let fetch = FetchInput { cluster, node, store, snapshot, file, offset };
         let opening = timeout(CONNECT_TIME_MAX, open(&links, self.manifest.sender.node, fetch));
         let opened = self.unless_stopped(opening).await.map_err(AttemptError::Fetch)?;
-        let mut answers = opened.map_err(|_| LinkError::TimedOut)??;
+        let mut responses = opened.map_err(|_| LinkError::TimedOut)??;
         loop {
-            let next = timeout(links.limits.piece_wait_max, answers.message());
+            let next = timeout(links.limits.piece_wait_max, responses.message());
             let next = self.unless_stopped(next).await.map_err(AttemptError::Fetch)?;
             let response = next.map_err(|_| LinkError::TimedOut)??;
             self.take(piece_of(response)?).await?;

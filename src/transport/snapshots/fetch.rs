@@ -23,7 +23,7 @@ use tracing::{debug, info, warn};
 use super::download::{Download, FetchError, LinkError};
 use super::{Requester, SnapshotReports};
 use crate::lifecycle::tasks::keep_running;
-use crate::membership::AddressBook;
+use crate::membership::PeerResolver;
 use crate::transport::channels::endpoint;
 use crate::transport::forwarding_proof::MemberPass;
 
@@ -60,7 +60,7 @@ impl Default for FetchLimits {
 /// Dependencies of a fetch.
 pub(super) struct Links {
     pub(super) asking: Requester,
-    pub(super) book: Arc<dyn AddressBook>,
+    pub(super) resolver: Arc<dyn PeerResolver>,
     pub(super) limits: FetchLimits,
     pub(super) pass: MemberPass,
 }
@@ -68,7 +68,7 @@ pub(super) struct Links {
 impl Links {
     /// A new connection to a sender.
     pub(super) async fn connect(&self, sender: NodeId) -> Result<SenderClient, LinkError> {
-        let address = self.book.address(sender).ok_or(LinkError::NoAddress)?;
+        let address = self.resolver.address(sender).ok_or(LinkError::NoAddress)?;
         let pass = self.pass.to(&address);
         let endpoint = endpoint(&address).ok_or(LinkError::BadAddress(address))?;
         Ok(SnapshotsClient::with_interceptor(endpoint.connect().await?, pass))
@@ -122,16 +122,16 @@ pub struct Fetcher {
 }
 
 impl Fetcher {
-    /// Creates a fetcher. `book` provides the senders' addresses, and `pass` authenticates this node to them. Must be
+    /// Creates a fetcher. `resolver` provides the senders' addresses, and `pass` authenticates this node to them. Must be
     /// called inside a runtime, which then runs its tasks. Requests wait until [`Fetcher::attach`].
     pub fn new(
         asking: Requester,
-        book: Arc<dyn AddressBook>,
+        resolver: Arc<dyn PeerResolver>,
         limits: FetchLimits,
         pass: MemberPass,
     ) -> Arc<Fetcher> {
         assert!(limits.fetches_max > 0, "at least one concurrent fetch must be allowed");
-        let links = Arc::new(Links { asking, book, limits, pass });
+        let links = Arc::new(Links { asking, resolver, limits, pass });
         let (target, queue) = (OnceLock::new(), Mutex::default());
         let shared = FetcherState { links, target, queue, runtime: Handle::current() };
         Arc::new(Fetcher { shared: Arc::new(shared) })
@@ -284,7 +284,7 @@ impl FetcherState {
     }
 }
 
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Periodically reports to every sender which of its snapshots are still wanted, until the fetcher is closed or gone.
 async fn hold(shared: Weak<FetcherState>, every: Duration) {
@@ -295,7 +295,7 @@ async fn hold(shared: Weak<FetcherState>, every: Duration) {
         for (sender, mut ids) in wanted {
             // The remaining snapshots are held once these are done.
             ids.truncate(HELD_MAX);
-            match timeout(ANSWER_TIME_MAX, ask(&shared.links, sender, &ids)).await {
+            match timeout(RESPONSE_TIMEOUT, ask(&shared.links, sender, &ids)).await {
                 Ok(Ok(lost)) => shared.lose(&lost),
                 Ok(Err(error)) => debug!(%sender, %error, "failed to send snapshot hold request"),
                 Err(_) => debug!(%sender, "snapshot hold request timed out"),
@@ -314,11 +314,11 @@ async fn ask(
     let (cluster, node, store) = (asking.cluster, asking.node, asking.store);
     let snapshots = ids.iter().map(|id| id.0).collect();
     let hold = HoldInput { cluster, node, store, snapshots };
-    let answer =
+    let response =
         links.connect(sender).await?.hold(tonic::Request::new(hold.into())).await?.into_inner();
-    if let Some(refusal) = answer.refusal {
+    if let Some(refusal) = response.refusal {
         return Err(LinkError::Refused(refusal));
     }
-    let lost = answer.unknown_ids.iter().map(|id| snapshot_id("unknown_ids", id).map(SnapshotId));
+    let lost = response.unknown_ids.iter().map(|id| snapshot_id("unknown_ids", id).map(SnapshotId));
     Ok(lost.collect::<Result<_, _>>()?)
 }

@@ -25,7 +25,7 @@ use tracing::{info, warn};
 
 use super::{SnapshotReports, fail_point};
 use crate::limits::token_bucket::{Rate, TokenBucket};
-use crate::membership::{AddressBook, Membership};
+use crate::membership::{Membership, PeerResolver};
 
 /// Maximum number of chunks per stream that are read but not sent yet.
 const CHUNKS_QUEUED_MAX: usize = 4;
@@ -59,13 +59,13 @@ impl ServeLimits {
 type Outcome = Result<FetchResponse, Status>;
 
 /// Why a request is rejected: the reason code and an explanation.
-type RefusalText = (FetchRefusalReason, String);
+type RejectionDetail = (FetchRefusalReason, String);
 
 /// Serves snapshots to the other nodes of a cluster.
 pub struct SnapshotServer {
     cluster: ClusterId,
     store: Arc<SnapshotStore>,
-    book: Arc<dyn AddressBook>,
+    resolver: Arc<dyn PeerResolver>,
     reports: Arc<dyn SnapshotReports>,
     limits: ServeLimits,
     /// Bytes per second over all streams.
@@ -77,18 +77,18 @@ pub struct SnapshotServer {
 }
 
 impl SnapshotServer {
-    /// Serves snapshots from `store` to members of the cluster, which `book` knows.
+    /// Serves snapshots from `store` to members of the cluster, which `resolver` knows.
     pub fn new(
         cluster: ClusterId,
         store: Arc<SnapshotStore>,
-        book: Arc<dyn AddressBook>,
+        resolver: Arc<dyn PeerResolver>,
         reports: Arc<dyn SnapshotReports>,
         limits: ServeLimits,
     ) -> Arc<SnapshotServer> {
         Arc::new(SnapshotServer {
             cluster,
             store,
-            book,
+            resolver,
             reports,
             bucket: Mutex::new(TokenBucket::new(Instant::now().into_std())),
             streams: Arc::new(Semaphore::new(limits.streams_max)),
@@ -110,7 +110,7 @@ impl SnapshotServer {
     }
 
     fn open(self: &Arc<Self>, request: FetchRequest) -> ReceiverStream<Outcome> {
-        let (pieces, answer) = mpsc::channel(CHUNKS_QUEUED_MAX);
+        let (pieces, response) = mpsc::channel(CHUNKS_QUEUED_MAX);
         match self.admit(request) {
             Ok((fetch, shard, permit)) => {
                 let stream = ChunkStream { server: self.clone(), shard, pieces, _permit: permit };
@@ -125,11 +125,11 @@ impl SnapshotServer {
                 pieces.try_send(Ok(refusal(refused))).expect("the channel is new");
             }
         }
-        ReceiverStream::new(answer)
+        ReceiverStream::new(response)
     }
 
     /// Records which snapshots a receiver still wants, and returns those that do not exist.
-    fn hold(&self, request: HoldRequest) -> Result<Vec<SnapshotId>, RefusalText> {
+    fn hold(&self, request: HoldRequest) -> Result<Vec<SnapshotId>, RejectionDetail> {
         let hold = HoldInput::try_from(request)
             .map_err(|error| (FetchRefusalReason::Malformed, error.to_string()))?;
         self.check_asking(hold.cluster, hold.node, hold.store)?;
@@ -149,12 +149,12 @@ impl SnapshotServer {
         cluster: ClusterId,
         node: NodeId,
         store: StoreId,
-    ) -> Result<(), RefusalText> {
+    ) -> Result<(), RejectionDetail> {
         if cluster != self.cluster {
             let detail = "the requesting node belongs to another cluster".to_owned();
             return Err((FetchRefusalReason::OtherCluster, detail));
         }
-        if self.book.membership(node) != Membership::Member(store) {
+        if self.resolver.membership(node) != Membership::Member(store) {
             let detail = format!("node {node} with store {store} is not a known member");
             return Err((FetchRefusalReason::UnknownStore, detail));
         }
@@ -164,7 +164,7 @@ impl SnapshotServer {
     fn admit(
         &self,
         request: FetchRequest,
-    ) -> Result<(FetchInput, ShardId, OwnedSemaphorePermit), RefusalText> {
+    ) -> Result<(FetchInput, ShardId, OwnedSemaphorePermit), RejectionDetail> {
         let fetch = FetchInput::try_from(request)
             .map_err(|error| (FetchRefusalReason::Malformed, error.to_string()))?;
         self.check_asking(fetch.cluster, fetch.node, fetch.store)?;
@@ -295,7 +295,7 @@ fn read_piece(
     first_offset: u64,
     bytes_max: usize,
     is_first: bool,
-) -> Result<Option<Piece>, RefusalText> {
+) -> Result<Option<Piece>, RejectionDetail> {
     let (mut file, mut offset) = (first_file, first_offset);
     loop {
         let data = match store.read_chunk(id, file, offset, bytes_max) {
@@ -317,12 +317,12 @@ fn read_piece(
     }
 }
 
-fn unknown(id: SnapshotId) -> RefusalText {
+fn unknown(id: SnapshotId) -> RejectionDetail {
     (FetchRefusalReason::UnknownSnapshot, format!("snapshot {id} not found"))
 }
 
 /// A rejection as a response message.
-fn refusal(text: RefusalText) -> FetchResponse {
+fn refusal(text: RejectionDetail) -> FetchResponse {
     let (reason, detail) = text;
     let refusal = FetchRefusal { reason: reason.into(), detail };
     FetchResponse { answer: Some(Answer::Refusal(refusal)) }

@@ -42,8 +42,8 @@ async fn serving(
 ) -> (Arc<SnapshotServer>, Arc<ReportLog>, String) {
     let reported = ReportLog::new();
     let store = pair.sender.driver.handle().snapshots();
-    let book = pair.book("127.0.0.1:1");
-    let server = SnapshotServer::new(CLUSTER, store, book, reported.clone(), limits);
+    let resolver = pair.resolver("127.0.0.1:1");
+    let server = SnapshotServer::new(CLUSTER, store, resolver, reported.clone(), limits);
     let address = listen(&server).await;
     (server, reported, address)
 }
@@ -52,7 +52,7 @@ async fn serving(
 fn fetching(pair: &Pair, address: &str, limits: FetchLimits) -> (Arc<Fetcher>, Arc<ReportLog>) {
     let reported = ReportLog::new();
     let fetcher =
-        Fetcher::new(pair.receiver.asking, pair.book(address), limits, MemberPass::default());
+        Fetcher::new(pair.receiver.asking, pair.resolver(address), limits, MemberPass::default());
     fetcher.attach(pair.receiver.driver.handle().snapshots(), reported.clone());
     (fetcher, reported)
 }
@@ -137,7 +137,7 @@ async fn fetch_resumes_in_another_fetcher() {
     drop((staging, stream));
     until("the stream is closed", || server.streams_open() == 0).await;
     let have = store.receive(&pair.manifest).expect("the same staging").next();
-    assert!(have.is_some_and(|place| place > (0, 0)), "nothing was kept: {have:?}");
+    assert!(have.is_some_and(|index| index > (0, 0)), "nothing was kept: {have:?}");
     let (fetcher, reported) = fetching(&pair, &address, fetch_limits());
     fetcher.fetch(wish(&pair.manifest));
     assert_eq!(reported.ends(1).await, [(SHARD, pair.manifest.id, true)]);
@@ -280,8 +280,9 @@ async fn hold_keeps_snapshots_and_reports_unknown_ones() {
     let hold = HoldInput { cluster, node, store, snapshots: vec![kept.0, [7; 16]] };
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
     let mut client = SnapshotsClient::new(endpoint.connect().await.expect("connects"));
-    let answer = client.hold(HoldRequest::from(hold.clone())).await.expect("answers").into_inner();
-    assert_eq!((answer.unknown_ids, answer.refusal), (vec![vec![7; 16]], None));
+    let response =
+        client.hold(HoldRequest::from(hold.clone())).await.expect("answers").into_inner();
+    assert_eq!((response.unknown_ids, response.refusal), (vec![vec![7; 16]], None));
     assert_eq!(*reported.progress.lock(), [(SHARD, kept)]);
     let too_many = vec![kept.0; HELD_MAX + 1];
     let wrong = [
@@ -293,9 +294,9 @@ async fn hold_keeps_snapshots_and_reports_unknown_ones() {
         (HoldInput { snapshots: too_many, ..hold }, FetchRefusalReason::Malformed),
     ];
     for (hold, reason) in wrong {
-        let answer = client.hold(HoldRequest::from(hold)).await.expect("answers").into_inner();
-        assert_eq!(answer.refusal.expect("refused").reason(), reason);
-        assert!(answer.unknown_ids.is_empty());
+        let response = client.hold(HoldRequest::from(hold)).await.expect("answers").into_inner();
+        assert_eq!(response.refusal.expect("refused").reason(), reason);
+        assert!(response.unknown_ids.is_empty());
     }
     assert_eq!(reported.progress.lock().len(), 1, "none of those is a sign of life");
 }
@@ -360,7 +361,7 @@ async fn fetch_waits_until_fetcher_is_attached() {
     let (_, _, address) = serving(&pair, serve_limits()).await;
     let fetcher = Fetcher::new(
         pair.receiver.asking,
-        pair.book(&address),
+        pair.resolver(&address),
         fetch_limits(),
         MemberPass::default(),
     );

@@ -237,7 +237,7 @@ impl Model {
         let candidates = entity.replicas.iter().filter(|one| may_go(one));
         let go: BTreeSet<ReplicaId> = candidates
             .enumerate()
-            .filter(|(place, _)| remove >> (place % 8) & 1 == 1)
+            .filter(|(index, _)| remove >> (index % 8) & 1 == 1)
             .map(|(_, one)| one.replica_id)
             .collect();
         let stay = entity.replicas.iter().filter(|one| one.in_new_set).count() - go.len();

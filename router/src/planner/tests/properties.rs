@@ -67,10 +67,10 @@ proptest! {
         prop_assert!(!has_cycle(&shards, &changes), "{:?}", written(&changes));
         prop_assert!(even_copies(&changes) <= cluster.replicas().iter().sum());
         for shard in 0..count {
-            let place = shard as usize;
+            let index = shard as usize;
             let voters = cluster.voters(shard).len();
             prop_assert!(voters == 3 || shard == 0 && voters == 5);
-            prop_assert!(numbers[place] != voters || shared_zones(&cluster, shard) <= before[place]);
+            prop_assert!(numbers[index] != voters || shared_zones(&cluster, shard) <= before[index]);
         }
         cluster.wait(1200);
         prop_assert_eq!(cluster.run(), []);

@@ -193,7 +193,7 @@ proptest! {
         cluster.add_shard(&[1, 2, 3], 0, 0);
         let count: usize = shards.iter().map(|(_, vaults)| vaults.len()).sum();
         for (first, vaults) in &shards {
-            let node = |place| (first + place) % nodes as u64 + 1;
+            let node = |index| (first + index) % nodes as u64 + 1;
             cluster.add_busy_shard(&[node(0), node(1), node(2)], vaults);
         }
         cluster.wait(700);

@@ -11,7 +11,7 @@ use ledger_types::StoreId;
 
 use super::*;
 use crate::membership::promises::{
-    BootstrapState, PromiseRejection, PromiseWrite, answer_adopt, answer_promise,
+    BootstrapState, PromiseRejection, PromiseWrite, decide_adopt, decide_promise,
 };
 
 fn founder(number: u8) -> Founder {
@@ -176,34 +176,34 @@ fn promises_are_exclusive() {
     let promise = genesis(7, &[1, 2, 3]);
     let two = &founder(2);
     assert_eq!(
-        answer_promise(&BootstrapState::Alone, two, 3, None, &promise),
+        decide_promise(&BootstrapState::Alone, two, 3, None, &promise),
         Ok(PromiseWrite::Genesis)
     );
     let held = BootstrapState::Promised(promise.clone());
-    assert_eq!(answer_promise(&held, two, 3, None, &promise), Ok(PromiseWrite::Nothing));
+    assert_eq!(decide_promise(&held, two, 3, None, &promise), Ok(PromiseWrite::Nothing));
     let reason =
-        |answer: Result<PromiseWrite, PromiseRejection>| answer.expect_err("refused").reason;
+        |response: Result<PromiseWrite, PromiseRejection>| response.expect_err("refused").reason;
     let other = genesis(8, &[1, 2, 3]);
-    assert_eq!(reason(answer_promise(&held, two, 3, None, &other)), RefusalReason::OtherPromise);
-    assert_eq!(reason(answer_adopt(&held, &other)), RefusalReason::OtherPromise);
-    assert_eq!(reason(answer_adopt(&BootstrapState::Alone, &promise)), RefusalReason::OtherPromise);
-    assert_eq!(answer_adopt(&held, &promise), Ok(PromiseWrite::Genesis));
+    assert_eq!(reason(decide_promise(&held, two, 3, None, &other)), RefusalReason::OtherPromise);
+    assert_eq!(reason(decide_adopt(&held, &other)), RefusalReason::OtherPromise);
+    assert_eq!(reason(decide_adopt(&BootstrapState::Alone, &promise)), RefusalReason::OtherPromise);
+    assert_eq!(decide_adopt(&held, &promise), Ok(PromiseWrite::Genesis));
     let member = BootstrapState::Member(promise.cluster());
-    assert_eq!(answer_adopt(&member, &promise), Ok(PromiseWrite::Nothing));
+    assert_eq!(decide_adopt(&member, &promise), Ok(PromiseWrite::Nothing));
     let bootstrapped = RefusalReason::AlreadyBootstrapped;
-    assert_eq!(reason(answer_promise(&member, two, 3, None, &other)), bootstrapped);
+    assert_eq!(reason(decide_promise(&member, two, 3, None, &other)), bootstrapped);
     let alone = &BootstrapState::Alone;
     assert_eq!(
-        reason(answer_promise(alone, &founder(5), 3, None, &promise)),
+        reason(decide_promise(alone, &founder(5), 3, None, &promise)),
         RefusalReason::UnknownStore
     );
-    assert_eq!(reason(answer_promise(alone, two, 2, None, &promise)), RefusalReason::Malformed);
+    assert_eq!(reason(decide_promise(alone, two, 2, None, &promise)), RefusalReason::Malformed);
     assert_eq!(
-        reason(answer_promise(alone, &founder(1), 3, None, &promise)),
+        reason(decide_promise(alone, &founder(1), 3, None, &promise)),
         RefusalReason::OtherPromise
     );
     let seen = Some(ClusterId([1; 16]));
-    assert_eq!(reason(answer_promise(alone, two, 3, seen, &promise)), RefusalReason::OtherCluster);
+    assert_eq!(reason(decide_promise(alone, two, 3, seen, &promise)), RefusalReason::OtherCluster);
 }
 
 /// A message in flight.
@@ -277,24 +277,24 @@ impl World {
             BootstrapState::Member(cluster) => Some(cluster),
             _ => None,
         };
-        let answer = PeerView {
+        let response = PeerView {
             founder: other.founder.clone(),
             expect: self.expect,
             cluster,
             promise: other.standing.promise().cloned(),
         };
-        if let Some((_, answers)) = self.nodes[i].round.as_mut().filter(|_| i != j) {
-            answers.insert(j, answer);
+        if let Some((_, responses)) = self.nodes[i].round.as_mut().filter(|_| i != j) {
+            responses.insert(j, response);
         }
     }
 
     fn finish_round(&mut self, i: usize, is_stable: bool) {
-        let heard = self.nodes[i].round.as_ref().map_or(0, |(_, answers)| answers.len());
+        let heard = self.nodes[i].round.as_ref().map_or(0, |(_, responses)| responses.len());
         let is_too_soon = heard + 1 < self.expect && self.random.random_ratio(3, 4);
         if is_too_soon {
             return;
         }
-        let Some((held, answers)) = self.nodes[i].round.take() else { return };
+        let Some((held, responses)) = self.nodes[i].round.take() else { return };
         let is_member = matches!(held, BootstrapState::Member(_));
         if is_member || self.nodes[i].standing != held {
             return;
@@ -303,8 +303,8 @@ impl World {
             me: self.nodes[i].founder.clone(),
             expect: self.expect,
             promise: held.promise().cloned(),
-            unanswered: self.nodes.len() - 1 - answers.len(),
-            peers: answers.into_values().collect(),
+            unanswered: self.nodes.len() - 1 - responses.len(),
+            peers: responses.into_values().collect(),
             is_list_complete: true,
             is_stable,
             // A proposer counts as gone only after a timeout, and these schedules have no clock.
@@ -372,7 +372,7 @@ impl World {
     }
 
     fn adopt(&mut self, i: usize, promise: &GenesisPromise) {
-        if answer_adopt(&self.nodes[i].standing, promise) == Ok(PromiseWrite::Genesis) {
+        if decide_adopt(&self.nodes[i].standing, promise) == Ok(PromiseWrite::Genesis) {
             self.nodes[i].standing = BootstrapState::Member(promise.cluster());
         }
     }
@@ -382,7 +382,7 @@ impl World {
             Message::Promise { drive, from, promise } => {
                 let node = &mut self.nodes[to];
                 let Ok(write) =
-                    answer_promise(&node.standing, &node.founder, self.expect, node.seen, &promise)
+                    decide_promise(&node.standing, &node.founder, self.expect, node.seen, &promise)
                 else {
                     return;
                 };
@@ -437,12 +437,12 @@ impl World {
                 if self.messages.is_empty() {
                     return;
                 }
-                let place = self.random.random_range(0..self.messages.len());
+                let index = self.random.random_range(0..self.messages.len());
                 let keep_a_copy = self.random.random_ratio(1, 5);
                 let (to, message) = if keep_a_copy {
                     self.messages.choose(&mut self.random).expect("not empty").clone()
                 } else {
-                    self.messages.swap_remove(place)
+                    self.messages.swap_remove(index)
                 };
                 let is_lost = self.random.random_ratio(1, 6);
                 if !is_lost {

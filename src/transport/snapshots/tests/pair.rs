@@ -18,11 +18,11 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-use crate::membership::{AddressBook as _, Membership};
+use crate::membership::{Membership, PeerResolver as _};
 use crate::shards::block_feed::BlockFeed;
 use crate::shards::propose_own;
 use crate::transport::snapshots::Requester;
-use crate::transport::test_nodes::{PATIENCE, TestBook};
+use crate::transport::test_nodes::{PATIENCE, TestResolver};
 
 pub(super) const CLUSTER: ClusterId = ClusterId([0xcc; 16]);
 pub(super) const SHARD: ShardId = ShardId(3);
@@ -111,13 +111,13 @@ impl Pair {
         Pair { sender, receiver, manifest }
     }
 
-    /// An address book with both nodes, and the sender at this address.
-    pub(super) fn book(&self, address: &str) -> Arc<TestBook> {
-        let book = TestBook::default();
-        book.set(SENDER, address, Membership::Member(self.sender.asking.store));
-        book.set(RECEIVER, "127.0.0.1:1", Membership::Member(self.receiver.asking.store));
-        assert_eq!(book.address(SENDER).as_deref(), Some(address));
-        Arc::new(book)
+    /// A resolver with both nodes, and the sender at this address.
+    pub(super) fn resolver(&self, address: &str) -> Arc<TestResolver> {
+        let resolver = TestResolver::default();
+        resolver.set(SENDER, address, Membership::Member(self.sender.asking.store));
+        resolver.set(RECEIVER, "127.0.0.1:1", Membership::Member(self.receiver.asking.store));
+        assert_eq!(resolver.address(SENDER).as_deref(), Some(address));
+        Arc::new(resolver)
     }
 }
 

@@ -156,18 +156,18 @@ impl Snapshots for BadSender {
     ) -> Result<Response<Self::FetchStream>, Status> {
         let FetchRequest { snapshot_id, file, offset, .. } = request.into_inner();
         self.asked.lock().push(snapshot_id);
-        let (answers, answer) = mpsc::channel(1);
+        let (responses, reply) = mpsc::channel(1);
         match self.behaviour {
             Behaviour::Damages => {
                 let data = bytes::Bytes::from_static(b"nonsense");
                 let piece = Piece { file, offset, data, digest: Digest::ZERO };
                 let response = FetchResponse { answer: Some(Answer::Chunk(piece.into())) };
-                answers.try_send(Ok(response)).expect("the channel is new");
+                responses.try_send(Ok(response)).expect("the channel is new");
             }
             Behaviour::SaysNothing => {}
-            Behaviour::Hangs => self.hanging.lock().push(answers),
+            Behaviour::Hangs => self.hanging.lock().push(responses),
         }
-        Ok(Response::new(ReceiverStream::new(answer)))
+        Ok(Response::new(ReceiverStream::new(reply)))
     }
 
     async fn hold(&self, _: Request<HoldRequest>) -> Result<Response<HoldResponse>, Status> {

@@ -20,7 +20,7 @@ use crate::transport::forwarding_proof::MemberPass;
 /// Peers are asked after this long without a leader, which is longer than an election takes.
 const LEADERLESS_TIME: Duration = Duration::from_secs(5);
 /// Timeout for a peer to send newer metadata.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl MetadataCache {
     /// Waits until the cache no longer follows a local replica.
@@ -53,7 +53,7 @@ pub(super) async fn left_behind(cache: &MetadataCache, local: &LocalSource) {
         }
         for node in cache.members() {
             let asking = has_left(&node.address, cache.known(), status.replica_id, &cache.pass);
-            if let Ok(Ok(true)) = timeout(ANSWER_TIME_MAX, asking).await {
+            if let Ok(Ok(true)) = timeout(RESPONSE_TIMEOUT, asking).await {
                 info!(
                     node = node.id.0,
                     "local _system replica was removed; following metadata from peers"

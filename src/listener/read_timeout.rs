@@ -19,13 +19,13 @@ use tokio::task::AbortHandle;
 use tonic::Status;
 
 use super::bodies::{MeteredResponseBody, trailers};
-use super::places::StreamPermit;
+use super::stream_permits::StreamPermit;
 use crate::error::Failure;
 
 /// The permit and read timeout of a response stream.
 pub(crate) struct StreamLimits {
     /// Its permit, if no handler holds one.
-    pub(crate) place: Option<StreamPermit>,
+    pub(crate) permit: Option<StreamPermit>,
     /// The error with which the stream ends on timeout.
     pub(crate) ending: Failure,
     /// How long the client may leave available responses unread.
@@ -42,7 +42,7 @@ pub(crate) struct ReadTimeoutBody {
 
 struct Shared {
     /// `None` after the timeout.
-    answers: Option<(MeteredResponseBody, Option<StreamPermit>)>,
+    responses: Option<(MeteredResponseBody, Option<StreamPermit>)>,
     /// Since when a response has been waiting for the client.
     waits_since: Option<Instant>,
     /// The final status, until it was sent.
@@ -50,11 +50,11 @@ struct Shared {
 }
 
 impl ReadTimeoutBody {
-    /// Watches `answers` from now on. Must be called inside a runtime.
-    pub(crate) fn new(answers: MeteredResponseBody, parts: StreamLimits) -> ReadTimeoutBody {
-        let StreamLimits { place, ending, time_max, ended } = parts;
+    /// Watches `responses` from now on. Must be called inside a runtime.
+    pub(crate) fn new(responses: MeteredResponseBody, parts: StreamLimits) -> ReadTimeoutBody {
+        let StreamLimits { permit, ending, time_max, ended } = parts;
         let ending = Some(ending.into());
-        let shared = Shared { answers: Some((answers, place)), waits_since: None, ending };
+        let shared = Shared { responses: Some((responses, permit)), waits_since: None, ending };
         let shared = Arc::new(Mutex::new(shared));
         let watch = watch(Arc::downgrade(&shared), time_max, ended);
         let watch = tokio::spawn(watch).abort_handle();
@@ -78,7 +78,7 @@ async fn watch(shared: Weak<Mutex<Shared>>, time_max: Duration, ended: IntCounte
             let mut shared = shared.lock();
             let waited = shared.waits_since.map_or(Duration::ZERO, |since| since.elapsed());
             next_scan = time_max.saturating_sub(waited);
-            if next_scan.is_zero() { shared.answers.take() } else { None }
+            if next_scan.is_zero() { shared.responses.take() } else { None }
         };
         if unread.is_some() {
             ended.inc();
@@ -98,11 +98,11 @@ impl HttpBody for ReadTimeoutBody {
         let mut guard = self.shared.lock();
         let shared = &mut *guard;
         shared.waits_since = None;
-        let Some((answers, _)) = &mut shared.answers else {
+        let Some((responses, _)) = &mut shared.responses else {
             let ending = shared.ending.take();
             return Poll::Ready(ending.map(|status| Ok(Frame::trailers(trailers(&status)))));
         };
-        let polled = Pin::new(answers).poll_frame(context);
+        let polled = Pin::new(responses).poll_frame(context);
         if matches!(polled, Poll::Ready(Some(_))) {
             shared.waits_since = Some(Instant::now());
         }
@@ -111,8 +111,8 @@ impl HttpBody for ReadTimeoutBody {
 
     fn is_end_stream(&self) -> bool {
         let shared = self.shared.lock();
-        match &shared.answers {
-            Some((answers, _)) => answers.is_end_stream(),
+        match &shared.responses {
+            Some((responses, _)) => responses.is_end_stream(),
             None => shared.ending.is_none(),
         }
     }
@@ -145,13 +145,13 @@ mod tests {
         let (caller, held) = lone_caller(1 << 20);
         let ended = RequestMetrics::new().idle_streams;
         let (sender, receiver) = mpsc::channel(4);
-        let place = caller.begin(Side::Client).unwrap();
+        let permit = caller.begin(Side::Client).unwrap();
         let sent = ReceiverStream::new(receiver).map(Ok::<Bytes, Infallible>);
-        let answers =
-            MeteredResponseBody::new(Body::new(axum::body::Body::from_stream(sent)), place);
+        let responses =
+            MeteredResponseBody::new(Body::new(axum::body::Body::from_stream(sent)), permit);
         let (ending, ended_now) = (Failure::UnreadStream, ended.clone());
-        let parts = StreamLimits { place: None, ending, time_max: SOON, ended: ended_now };
-        let mut body = ReadTimeoutBody::new(answers, parts);
+        let parts = StreamLimits { permit: None, ending, time_max: SOON, ended: ended_now };
+        let mut body = ReadTimeoutBody::new(responses, parts);
         // The client polls for more, and there is nothing.
         assert!(tokio::time::timeout(4 * SOON, next(&mut body)).await.is_err());
         assert!(!sender.is_closed());

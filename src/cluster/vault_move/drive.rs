@@ -22,7 +22,7 @@ use super::confirm::{CONFIRM_TIMEOUT, Question, confirm_everywhere};
 use super::{damaged, leads_system, recorded_of};
 use crate::cluster::ClusterAccess;
 use crate::cluster::commands::{propose_anywhere, propose_system};
-use crate::cluster::described::{VaultStep, are_taken};
+use crate::cluster::replica_probe::{VaultStep, are_taken};
 
 /// Timeout for releasing the vaults, after which the source keeps them.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);

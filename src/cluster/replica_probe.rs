@@ -21,14 +21,14 @@ use tonic::{Request, Status};
 use tracing::debug;
 
 use super::ClusterAccess;
-use super::hand_over::catch_up;
 use super::majority::{VoterSets, majority_agrees, quorum_agrees};
 use super::quorum_recovery::{given_up_epoch, reopened_epoch};
+use super::vault_move::catch_up;
 use crate::error::Failure;
 
 pub(super) const SHARDS_DESCRIBED_MAX: usize = 64;
 const VAULTS_DESCRIBED_MAX: usize = HAND_OVER_VAULTS_MAX;
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// True if a quorum of the shard's new voters reports exactly the new, non-joint configuration.
 pub(super) async fn is_change_done(access: &ClusterAccess, entity: &ShardEntity) -> bool {
@@ -45,20 +45,20 @@ pub(super) async fn new_voters_confirm(
     is_so: impl Fn(&DescribedReplica) -> bool + Clone + Send + 'static,
 ) -> bool {
     let next: Vec<_> = entity.replicas.iter().filter(|replica| replica.in_new_set).collect();
-    let mut answers = JoinSet::new();
+    let mut responses = JoinSet::new();
     for replica in &next {
         let (access, node, shard) = (access.clone(), replica.node, entity.id);
         let (replica_id, is_so) = (replica.replica_id.0, is_so.clone());
         let confirms = move |found: &DescribedReplica| {
             found.replica_id == replica_id && !found.is_gone && is_so(found)
         };
-        answers.spawn(async move {
-            ask_replicas(&access, node, &[shard])
+        responses.spawn(async move {
+            probe_replicas(&access, node, &[shard])
                 .await
                 .is_some_and(|found| found.iter().all(confirms))
         });
     }
-    majority_agrees(answers, next.len()).await
+    majority_agrees(responses, next.len()).await
 }
 
 /// True if the node itself confirms that it has none of these replicas any more.
@@ -68,14 +68,14 @@ pub(super) async fn are_gone(
     replicas: &[(ShardId, ReplicaId)],
 ) -> bool {
     let shards: Vec<ShardId> = replicas.iter().map(|(shard, _)| *shard).collect();
-    let Some(found) = ask_replicas(access, node, &shards).await else { return false };
+    let Some(found) = probe_replicas(access, node, &shards).await else { return false };
     replicas.iter().zip(found).all(|((_, replica_id), found)| {
         found.is_gone || (found.replica_id != 0 && found.replica_id != replica_id.0)
     })
 }
 
 /// Requests a node's replica state for each shard, in order; `None` without a valid response.
-pub(super) async fn ask_replicas(
+pub(super) async fn probe_replicas(
     access: &ClusterAccess,
     node: NodeId,
     shards: &[ShardId],
@@ -91,15 +91,15 @@ pub(super) async fn ask_replicas(
         cluster_id: access.identity.cluster.0.to_vec(),
         groups: shards.iter().map(|shard| shard.0).collect(),
     });
-    request.set_timeout(ANSWER_TIME_MAX);
+    request.set_timeout(RESPONSE_TIMEOUT);
     let mut client = CommandsClient::new(channel);
-    let answer = tokio::time::timeout(ANSWER_TIME_MAX, client.describe_replicas(request)).await;
-    let replicas = answer.ok()?.ok()?.into_inner().replicas;
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.describe_replicas(request)).await;
+    let replicas = response.ok()?.ok()?.into_inner().replicas;
     (replicas.len() == shards.len()).then_some(replicas)
 }
 
 /// Handles `DescribeReplicas`. Errors if the sender belongs to another cluster or lists too many shards.
-pub(super) fn answer_replicas(
+pub(super) fn serve_replica_probe(
     access: &ClusterAccess,
     request: &DescribeReplicasRequest,
 ) -> Result<Vec<DescribedReplica>, Status> {
@@ -159,20 +159,20 @@ pub(super) async fn are_taken(access: &ClusterAccess, shard: ShardId, steps: &[V
     let Some(entity) = access.directory.copy.shard(shard) else { return false };
     let voters = VoterSets::of(&entity);
     let steps: Arc<[VaultStep]> = steps.into();
-    let mut answers = JoinSet::new();
+    let mut responses = JoinSet::new();
     for node in voters.nodes() {
         let (access, steps) = (access.clone(), steps.clone());
-        answers.spawn(async move {
-            let found = ask_vaults(&access, node, shard, &steps).await.unwrap_or_default();
+        responses.spawn(async move {
+            let found = probe_vaults(&access, node, shard, &steps).await.unwrap_or_default();
             let is_seen = steps.iter().zip(&found).all(|(step, found)| step.is_seen_in(found));
             (node, found.len() == steps.len() && is_seen)
         });
     }
-    quorum_agrees(answers, |nodes| voters.has_majority(nodes)).await
+    quorum_agrees(responses, |nodes| voters.has_majority(nodes)).await
 }
 
 /// Requests a node's state of each vault; `None` if it does not respond.
-async fn ask_vaults(
+async fn probe_vaults(
     access: &ClusterAccess,
     node: NodeId,
     shard: ShardId,
@@ -189,18 +189,18 @@ async fn ask_vaults(
         vaults: steps.iter().map(number).collect(),
     };
     if node == access.identity.node {
-        return answer_vaults(access, &request).await.ok();
+        return serve_vault_probe(access, &request).await.ok();
     }
     let channel = access.channel_to(node)?;
     let mut request = Request::new(request);
-    request.set_timeout(ANSWER_TIME_MAX);
+    request.set_timeout(RESPONSE_TIMEOUT);
     let mut client = CommandsClient::new(channel);
-    let answer = tokio::time::timeout(ANSWER_TIME_MAX, client.describe_vaults(request)).await;
-    Some(answer.ok()?.ok()?.into_inner().vaults)
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.describe_vaults(request)).await;
+    Some(response.ok()?.ok()?.into_inner().vaults)
 }
 
 /// Handles `DescribeVaults`. Errors if the sender is not a known member or lists too many vaults.
-pub(super) async fn answer_vaults(
+pub(super) async fn serve_vault_probe(
     access: &ClusterAccess,
     request: &DescribeVaultsRequest,
 ) -> Result<Vec<DescribedVault>, Status> {

@@ -18,11 +18,11 @@ use ledger_types::{ShardId, VaultRef};
 use tracing::warn;
 
 use super::ClusterAccess;
-use super::side_tasks::KeyedTasks;
+use super::keyed_tasks::KeyedTasks;
 
-pub(crate) use confirm::answer as confirm_release;
 pub(super) use confirm::catch_up;
-pub use request::{MoveError, MoveOutcome, hand_over, rehearse};
+pub(crate) use confirm::confirm_release;
+pub use request::{MoveError, MoveOutcome, move_vaults, rehearse};
 pub(super) use request::{StoredEntities, adopted_bytes, check_accepted, measure_pause};
 
 /// Interval between checks when nothing changes.
@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A move whose record has not changed for this long is stalled. Each step normally takes milliseconds.
 const STALL_TIME: Duration = Duration::from_secs(5);
 /// Maximum number of moves that are driven concurrently; the others wait. Some may be blocked on a leaderless shard.
-pub(super) const HAND_OVERS_MAX: usize = 256;
+pub(super) const VAULT_MOVES_MAX: usize = 256;
 
 /// Drives every recorded move to completion while this node leads `_system`. Runs until the task is aborted.
 pub async fn run(access: ClusterAccess) {
@@ -38,7 +38,7 @@ pub async fn run(access: ClusterAccess) {
     let mut tasks = KeyedTasks::default();
     loop {
         if leads_system(&access) {
-            match hand_overs(&access.reader) {
+            match vault_moves(&access.reader) {
                 Ok(records) => {
                     for record in records {
                         tasks.begin(record.source, drive::drive(access.clone(), record));
@@ -64,7 +64,7 @@ pub(super) fn leads_system(access: &ClusterAccess) -> bool {
 fn entities(reader: &StateReader, prefix: &str) -> Result<Vec<Entity>, QueryError> {
     let vault = VaultRef::SYSTEM;
     let query = EntityQuery { vault, prefix, at_height: None, time_s: 0, include_expired: true };
-    let (items_max, bytes_max, rows_max) = (HAND_OVERS_MAX, PAGE_BYTES_MAX, usize::MAX);
+    let (items_max, bytes_max, rows_max) = (VAULT_MOVES_MAX, PAGE_BYTES_MAX, usize::MAX);
     let limits = PageLimits { after: None, items_max, bytes_max, rows_max };
     Ok(reader.entities(query, limits)?.items)
 }
@@ -78,13 +78,13 @@ pub(super) fn recorded<T: SystemEntity>(
     records.collect::<Result<_, _>>().map_err(damaged)
 }
 
-fn hand_overs(reader: &StateReader) -> Result<Vec<HandOverEntity>, QueryError> {
+fn vault_moves(reader: &StateReader) -> Result<Vec<HandOverEntity>, QueryError> {
     recorded(reader, HAND_OVER_PREFIX)
 }
 
 /// The source and target shards of all moves in the local replica of `_system`. Their membership must not change.
 pub(super) fn involved_shards(reader: &StateReader) -> Result<BTreeSet<ShardId>, QueryError> {
-    Ok(hand_overs(reader)?.iter().flat_map(|one| [one.source, one.target]).collect())
+    Ok(vault_moves(reader)?.iter().flat_map(|one| [one.source, one.target]).collect())
 }
 
 /// The move out of this shard, according to the local replica of `_system`.

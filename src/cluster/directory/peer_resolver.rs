@@ -1,4 +1,4 @@
-//! The address book for peer connections.
+//! Resolves node IDs to addresses and keys, for peer connections.
 //!
 //! Addresses and keys come from the genesis, the metadata, and what members have reported since. The genesis always
 //! wins for an initial member's key, so that forged metadata cannot impersonate that node.
@@ -9,25 +9,25 @@ use ledger_proof::system_entity::{NodeEntity, NodeState};
 use ledger_types::NodeId;
 
 use super::MetadataCache;
-use crate::membership::{AddressBook, GenesisAddressBook, Membership, PeerRegistry};
+use crate::membership::{GenesisResolver, Membership, PeerRegistry, PeerResolver};
 
 /// Node addresses, keys and membership: from the cluster metadata, or from the genesis for nodes that are not in there.
 /// Adds what was learned since: new addresses of members, and nodes that so far only other members know.
-pub struct MetadataAddressBook {
+pub struct MetadataResolver {
     cache: Arc<MetadataCache>,
-    founders: GenesisAddressBook,
+    founders: GenesisResolver,
     registry: Arc<PeerRegistry>,
 }
 
-impl MetadataAddressBook {
-    /// Creates an address book that falls back from the cache to the initial members, and adds the registry's newer
+impl MetadataResolver {
+    /// Creates a resolver that falls back from the cache to the initial members, and adds the registry's newer
     /// entries.
     pub fn new(
         cache: Arc<MetadataCache>,
-        founders: GenesisAddressBook,
+        founders: GenesisResolver,
         registry: Arc<PeerRegistry>,
-    ) -> MetadataAddressBook {
-        MetadataAddressBook { cache, founders, registry }
+    ) -> MetadataResolver {
+        MetadataResolver { cache, founders, registry }
     }
 
     /// The node's metadata, from the cache or from members that learned of the node first.
@@ -36,7 +36,7 @@ impl MetadataAddressBook {
     }
 }
 
-impl AddressBook for MetadataAddressBook {
+impl PeerResolver for MetadataResolver {
     fn address(&self, node: NodeId) -> Option<String> {
         // The genesis counts only until the metadata has the node, perhaps as removed.
         let known = match self.entity(node) {
@@ -89,12 +89,10 @@ mod tests {
         let genesis = GenesisPromise::new(ClusterId([1; 16]), "d".to_owned(), 1, vec![founder])
             .expect("valid");
         let cache = Arc::new(MetadataCache::new(false));
-        let book = MetadataAddressBook::new(
-            cache.clone(),
-            GenesisAddressBook::new(&genesis),
-            Arc::default(),
-        );
-        let identity = |node| (book.membership(NodeId(node)), book.public_key(NodeId(node)));
+        let resolver =
+            MetadataResolver::new(cache.clone(), GenesisResolver::new(&genesis), Arc::default());
+        let identity =
+            |node| (resolver.membership(NodeId(node)), resolver.public_key(NodeId(node)));
         let founder = (Membership::Member(StoreId([1; 16])), Some([1; 32]));
         assert_eq!((identity(1), identity(2)), (founder, (Membership::Unknown, None)));
         let entity = |node: u64, state| {
@@ -105,8 +103,8 @@ mod tests {
         cache.take_all(1, &nodes).expect("valid");
         let other = (Membership::Member(StoreId([9; 16])), Some([9; 32]));
         assert_eq!((identity(1), identity(2)), (founder, other));
-        assert_eq!(book.address(NodeId(1)).as_deref(), Some("n9:1"), "nodes may move");
+        assert_eq!(resolver.address(NodeId(1)).as_deref(), Some("n9:1"), "nodes may move");
         cache.take_all(2, &[entity(1, NodeState::Removed)]).expect("valid");
-        assert_eq!(book.membership(NodeId(1)), Membership::Removed(StoreId([1; 16])));
+        assert_eq!(resolver.membership(NodeId(1)), Membership::Removed(StoreId([1; 16])));
     }
 }

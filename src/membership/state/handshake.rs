@@ -17,7 +17,7 @@ use crate::membership::metrics::add;
 use crate::membership::proof::{Purpose, Statement};
 use crate::membership::record::{SeenBoots, boots_row};
 use crate::membership::record::{StateError, read_row};
-use crate::membership::services::{AddressBook, Membership, PROTOCOL_VERSION};
+use crate::membership::services::{Membership, PROTOCOL_VERSION, PeerResolver};
 
 impl PeerState {
     /// The identity that this node sends in a handshake.
@@ -117,22 +117,24 @@ impl PeerState {
     pub(crate) fn check_handshake(
         &self,
         identity: Option<&PeerIdentity>,
-        book: &dyn AddressBook,
+        resolver: &dyn PeerResolver,
     ) -> Result<AuthenticatedPeer, Box<Refusal>> {
-        let peer = self.authenticate(identity, HandshakeSide::Request, book)?;
-        self.admit(&peer, book).map_err(|refusal| Box::new(self.sign_refusal(*refusal, &peer)))?;
+        let peer = self.authenticate(identity, HandshakeSide::Request, resolver)?;
+        self.admit(&peer, resolver)
+            .map_err(|refusal| Box::new(self.sign_refusal(*refusal, &peer)))?;
         Ok(peer)
     }
 
     /// Authenticates and admits a node that responds to a handshake with this challenge.
-    pub(crate) fn check_answer(
+    pub(crate) fn check_handshake_response(
         &self,
         identity: &PeerIdentity,
         challenge: &[u8],
-        book: &dyn AddressBook,
+        resolver: &dyn PeerResolver,
     ) -> Result<AuthenticatedPeer, Box<Refusal>> {
-        let peer = self.authenticate(Some(identity), HandshakeSide::Response(challenge), book)?;
-        self.admit(&peer, book)?;
+        let peer =
+            self.authenticate(Some(identity), HandshakeSide::Response(challenge), resolver)?;
+        self.admit(&peer, resolver)?;
         Ok(peer)
     }
 
@@ -141,9 +143,9 @@ impl PeerState {
     pub(crate) fn admit(
         &self,
         peer: &AuthenticatedPeer,
-        book: &dyn AddressBook,
+        resolver: &dyn PeerResolver,
     ) -> Result<(), Box<Refusal>> {
-        self.check_not_removed(peer, book)?;
+        self.check_not_removed(peer, resolver)?;
         let Speaker { store, boots, instance } = peer.speaker();
         let seen = SeenBoots { boots, instance: Some(instance) };
         self.check_boots(store, seen)?;
@@ -158,7 +160,7 @@ impl PeerState {
             }
         }
         self.compare_boots(store, seen, self.record_boots(peer))?;
-        if book.address(peer.node()).as_deref() != Some(peer.address()) {
+        if resolver.address(peer.node()).as_deref() != Some(peer.address()) {
             self.registry.moved(peer.node(), peer.address());
         }
         Ok(())
@@ -176,9 +178,9 @@ impl PeerState {
     pub(crate) fn check_still(
         &self,
         peer: &AuthenticatedPeer,
-        book: &dyn AddressBook,
+        resolver: &dyn PeerResolver,
     ) -> Result<(), Box<Refusal>> {
-        self.check_not_removed(peer, book)?;
+        self.check_not_removed(peer, resolver)?;
         match self.live.lock().hear(peer.speaker(), Instant::now()) {
             true => Ok(()),
             false => Err(self.copy_refusal(peer.store())),
@@ -188,9 +190,9 @@ impl PeerState {
     fn check_not_removed(
         &self,
         peer: &AuthenticatedPeer,
-        book: &dyn AddressBook,
+        resolver: &dyn PeerResolver,
     ) -> Result<(), Box<Refusal>> {
-        if matches!(book.membership(peer.node()), Membership::Removed(_)) {
+        if matches!(resolver.membership(peer.node()), Membership::Removed(_)) {
             let detail = "the node was removed from the cluster";
             return Err(self.refusal(RefusalReason::Removed, detail));
         }

@@ -27,7 +27,7 @@ use crate::signing::signer::{LogHead, SignError};
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Why a log head is not cosigned: the reason code and an explanation.
-type RefusalText = (Reason, String);
+type RejectionDetail = (Reason, String);
 
 /// Cosigns for other nodes.
 pub struct CosignService {
@@ -40,7 +40,7 @@ impl CosignService {
         CosignService { services: services.clone() }
     }
 
-    async fn answer(&self, request: CosignRequest) -> Result<Cosigned, RefusalText> {
+    async fn handle(&self, request: CosignRequest) -> Result<Cosigned, RejectionDetail> {
         #[cfg(feature = "failpoints")]
         fail::fail_point!("cosign::answer", |_| {
             Err((Reason::Store, "at a fail point".to_owned()))
@@ -73,7 +73,7 @@ impl CosignService {
         Ok(Cosigned { time: round.began_seconds, signature: signature.to_vec() })
     }
 
-    fn check_sender(&self, asked: &CosignInput) -> Result<(), RefusalText> {
+    fn check_sender(&self, asked: &CosignInput) -> Result<(), RejectionDetail> {
         let own = &self.services.access.identity;
         if asked.cluster != own.cluster {
             return Err((
@@ -91,7 +91,7 @@ impl CosignService {
     }
 
     /// The vault's local row, if the requested shard owns the vault in the same log epoch.
-    fn row(&self, asked: &CosignInput) -> Result<VaultRow, RefusalText> {
+    fn row(&self, asked: &CosignInput) -> Result<VaultRow, RejectionDetail> {
         let row = self.services.access.reader.tip(asked.vault).map_err(not_read)?;
         if self.services.quarantine.holds(asked.vault) {
             return Err((
@@ -106,7 +106,7 @@ impl CosignService {
         Ok(row)
     }
 
-    async fn wait_for_size(&self, asked: &CosignInput) -> Result<(), RefusalText> {
+    async fn wait_for_size(&self, asked: &CosignInput) -> Result<(), RejectionDetail> {
         let is_reached = || self.row(asked).map(|row| row.log_size >= asked.size);
         let reached = self.services.blocks.wait_until(asked.vault, is_reached);
         let behind =
@@ -114,7 +114,7 @@ impl CosignService {
         tokio::time::timeout(WAIT_MAX, reached).await.map_err(behind)?
     }
 
-    fn read_log(&self, asked: &CosignInput) -> Result<LocalLog, RefusalText> {
+    fn read_log(&self, asked: &CosignInput) -> Result<LocalLog, RejectionDetail> {
         let row = self.row(asked)?;
         let root =
             self.services.access.reader.log_root(asked.vault, asked.size).map_err(not_read)?;
@@ -147,7 +147,7 @@ struct LocalLog {
     next: Option<u64>,
 }
 
-fn check(asked: &CosignInput, seen: &LocalLog, round: ReadRound) -> Result<(), RefusalText> {
+fn check(asked: &CosignInput, seen: &LocalLog, round: ReadRound) -> Result<(), RejectionDetail> {
     if seen.root != asked.root {
         return Err((Reason::Contradiction, format!("the local log has root {}", seen.root)));
     }
@@ -161,7 +161,7 @@ fn check(asked: &CosignInput, seen: &LocalLog, round: ReadRound) -> Result<(), R
     }
 }
 
-fn not_read(error: QueryError) -> RefusalText {
+fn not_read(error: QueryError) -> RejectionDetail {
     match error {
         QueryError::UnknownVault => (Reason::NoReplica, error.to_string()),
         QueryError::HeightUnavailable { .. } | QueryError::TooManyChanges { .. } => {
@@ -171,7 +171,7 @@ fn not_read(error: QueryError) -> RefusalText {
     }
 }
 
-fn not_signed(error: SignError) -> RefusalText {
+fn not_signed(error: SignError) -> RejectionDetail {
     let reason = match error {
         SignError::Outdated { .. } => Reason::Outdated,
         SignError::Contradiction => Reason::Contradiction,
@@ -187,13 +187,13 @@ impl Cosigners for CosignService {
         &self,
         request: Request<CosignRequest>,
     ) -> Result<Response<CosignResponse>, Status> {
-        let answer = match self.answer(request.into_inner()).await {
+        let response = match self.handle(request.into_inner()).await {
             Ok(cosigned) => Answer::Cosigned(cosigned),
             Err((reason, detail)) => {
                 Answer::Refusal(CosignRefusal { reason: reason.into(), detail })
             }
         };
-        Ok(Response::new(CosignResponse { answer: Some(answer) }))
+        Ok(Response::new(CosignResponse { answer: Some(response) }))
     }
 }
 

@@ -73,24 +73,24 @@ pub(super) async fn confirm_everywhere(
         vaults: question.vaults(),
         is_rehearsal: matches!(question, Question::Ready(_)),
     };
-    let mut answers = JoinSet::new();
+    let mut responses = JoinSet::new();
     for replica in &shard.replicas {
         let (access, node, request) = (access.clone(), replica.node, request.clone());
-        answers.spawn(async move {
-            let answer = tokio::time::timeout(time_max, ask(&access, node, request)).await;
-            let answer = answer.unwrap_or_else(|_| Err("request timed out".to_owned()));
-            answer.map_err(|problem| format!("node {node} did not confirm: {problem}"))
+        responses.spawn(async move {
+            let response = tokio::time::timeout(time_max, ask(&access, node, request)).await;
+            let response = response.unwrap_or_else(|_| Err("request timed out".to_owned()));
+            response.map_err(|problem| format!("node {node} did not confirm: {problem}"))
         });
     }
     let mut agreed: Option<Confirmation> = None;
-    while let Some(answer) = answers.join_next().await {
-        let answer = answer.map_err(|error| error.to_string())??;
+    while let Some(response) = responses.join_next().await {
+        let response = response.map_err(|error| error.to_string())??;
         match &mut agreed {
-            Some(before) if before.released != answer.released => {
+            Some(before) if before.released != response.released => {
                 return Err("the replicas disagree on the state of a vault".to_owned());
             }
-            Some(before) => before.bytes = before.bytes.max(answer.bytes),
-            None => agreed = Some(answer),
+            Some(before) => before.bytes = before.bytes.max(response.bytes),
+            None => agreed = Some(response),
         }
     }
     agreed.ok_or_else(|| format!("shard {source} has no replicas"))
@@ -102,16 +102,16 @@ async fn ask(
     request: ConfirmReleaseRequest,
 ) -> Result<Confirmation, String> {
     let expected = if request.is_rehearsal { 0 } else { request.vaults.len() };
-    let answer = if node == access.identity.node {
-        answer(access, request).await
+    let response = if node == access.identity.node {
+        confirm_release(access, request).await
     } else {
         let channel = access.channel_to(node).ok_or("its address is unknown")?;
         let mut request = Request::new(request);
         request.set_timeout(CONFIRM_TIMEOUT);
-        let answer = CommandsClient::new(channel).confirm_release(request).await;
-        answer.map_err(|status| status.message().to_owned())?.into_inner()
+        let response = CommandsClient::new(channel).confirm_release(request).await;
+        response.map_err(|status| status.message().to_owned())?.into_inner()
     };
-    match answer {
+    match response {
         ConfirmReleaseResponse { problem, .. } if !problem.is_empty() => Err(problem),
         ConfirmReleaseResponse { vaults: released, .. } if released.len() != expected => {
             Err("the response has the wrong number of vaults".to_owned())
@@ -123,11 +123,11 @@ async fn ask(
 }
 
 /// Handles a `ConfirmRelease` request from the leader of `_system`.
-pub(crate) async fn answer(
+pub(crate) async fn confirm_release(
     access: &ClusterAccess,
     request: ConfirmReleaseRequest,
 ) -> ConfirmReleaseResponse {
-    let vaults = match released_here(access, &request).await {
+    let vaults = match released_locally(access, &request).await {
         Ok(vaults) => vaults,
         Err(problem) => return ConfirmReleaseResponse { problem, ..Default::default() },
     };
@@ -138,7 +138,7 @@ pub(crate) async fn answer(
 }
 
 /// The local state of the vaults, once both shards have applied everything committed and the rows are durable.
-async fn released_here(
+async fn released_locally(
     access: &ClusterAccess,
     request: &ConfirmReleaseRequest,
 ) -> Result<Vec<ReleasedVault>, String> {

@@ -153,7 +153,7 @@ pub(in crate::cluster) async fn adopted_bytes(
 }
 
 /// Starts a vault move and waits up to `time_max` for its outcome. Must be called on the leader of `_system`.
-pub async fn hand_over(
+pub async fn move_vaults(
     access: &ClusterAccess,
     request: BeginHandOver,
     pause_max: Duration,

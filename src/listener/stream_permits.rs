@@ -14,7 +14,7 @@ use tonic::transport::server::TcpConnectInfo;
 use tonic::{Extensions, Status};
 
 use super::connections::network;
-use crate::limits::quota::{Share, Shares};
+use crate::limits::quota::{Quota, QuotaGuard};
 use crate::metrics::StreamSlotMetrics;
 
 /// The address of a client. All loopback addresses count as one, and so does an IPv6 /64 network, which a single
@@ -61,15 +61,15 @@ pub(crate) enum StreamLimit {
 
 /// The permits for one kind of stream.
 #[derive(Clone, Debug)]
-pub(crate) struct Places {
+pub(crate) struct StreamPermitPool {
     free: Arc<Semaphore>,
-    clients: Shares<ClientAddress>,
+    clients: Quota<ClientAddress>,
     metrics: StreamSlotMetrics,
 }
 
-impl Places {
-    pub(crate) fn new(max: usize, metrics: StreamSlotMetrics) -> Places {
-        Places { free: Arc::new(Semaphore::new(max)), clients: Shares::default(), metrics }
+impl StreamPermitPool {
+    pub(crate) fn new(max: usize, metrics: StreamSlotMetrics) -> StreamPermitPool {
+        StreamPermitPool { free: Arc::new(Semaphore::new(max)), clients: Quota::default(), metrics }
     }
 
     /// Takes a permit for a client that may hold `client_max`; `None` for a stream that another node has counted.
@@ -93,7 +93,7 @@ impl Places {
 /// A permit, held until this is dropped.
 #[derive(Debug)]
 pub(crate) struct StreamPermit {
-    _share: Option<Share<ClientAddress>>,
+    _share: Option<QuotaGuard<ClientAddress>>,
     _permit: OwnedSemaphorePermit,
     open: IntGauge,
 }
@@ -110,10 +110,10 @@ pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>>
 /// Makes the stream hold its permit until it is dropped.
 pub(crate) fn held<T: 'static>(
     stream: impl Stream<Item = Result<T, Status>> + Send + 'static,
-    place: StreamPermit,
+    permit: StreamPermit,
 ) -> ResponseStream<T> {
     Box::pin(stream.map(move |item| {
-        let _held = &place;
+        let _held = &permit;
         item
     }))
 }
@@ -141,17 +141,17 @@ mod tests {
     #[test]
     fn one_client_cannot_take_all_permits() {
         let metrics = RequestMetrics::new().data_streams;
-        let places = Places::new(4, metrics.clone());
+        let permits = StreamPermitPool::new(4, metrics.clone());
         let (greedy, other) = (Some(client("10.0.0.1")), Some(client("10.0.0.2")));
-        let first = places.take(greedy, 2).unwrap();
-        let _second = places.take(greedy, 2).unwrap();
-        assert_eq!(places.take(greedy, 2).unwrap_err(), StreamLimit::Client);
-        let _others = (places.take(other, 2).unwrap(), places.take(None, 2).unwrap());
-        assert_eq!(places.take(other, 2).unwrap_err(), StreamLimit::Node);
+        let first = permits.take(greedy, 2).unwrap();
+        let _second = permits.take(greedy, 2).unwrap();
+        assert_eq!(permits.take(greedy, 2).unwrap_err(), StreamLimit::Client);
+        let _others = (permits.take(other, 2).unwrap(), permits.take(None, 2).unwrap());
+        assert_eq!(permits.take(other, 2).unwrap_err(), StreamLimit::Node);
         // A rejection due to the node's limit does not count against the client.
         drop(first);
-        let _third = places.take(other, 2).unwrap();
-        assert_eq!(places.take(None, 2).unwrap_err(), StreamLimit::Node);
+        let _third = permits.take(other, 2).unwrap();
+        assert_eq!(permits.take(None, 2).unwrap_err(), StreamLimit::Node);
         assert_eq!((metrics.open.get(), metrics.refused.get()), (4, 3));
     }
 

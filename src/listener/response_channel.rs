@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A response and the memory reserved for it.
 pub(crate) struct MeteredResponse<T> {
-    answer: Result<T, Status>,
+    response: Result<T, Status>,
     _held: Option<HeldMemory>,
 }
 
@@ -30,16 +30,17 @@ pub(crate) struct ResponseSender<T> {
     memory: Option<HeldMemory>,
 }
 
-/// Creates a queue of up to `places` responses for the client of the request with these extensions.
-pub(crate) fn answer_channel<T: Send + 'static>(
-    places: usize,
+/// Creates a queue of up to `capacity` responses for the client of the request with these extensions.
+pub(crate) fn response_channel<T: Send + 'static>(
+    capacity: usize,
     extensions: &Extensions,
 ) -> (ResponseSender<T>, impl Stream<Item = Result<T, Status>> + Send + use<T>) {
-    let (sender, receiver) = mpsc::channel(places);
+    let (sender, receiver) = mpsc::channel(capacity);
     let caller = extensions.get::<Arc<Caller>>();
     let memory = caller.map(|caller| caller.hold_unchecked(Side::Client, 0));
-    let answers = ReceiverStream::new(receiver).map(|counted: MeteredResponse<T>| counted.answer);
-    (ResponseSender { sender, memory }, answers)
+    let responses =
+        ReceiverStream::new(receiver).map(|counted: MeteredResponse<T>| counted.response);
+    (ResponseSender { sender, memory }, responses)
 }
 
 impl<T: Message> ResponseSender<T> {
@@ -55,15 +56,15 @@ impl<T: Message> ResponseSender<T> {
     }
 
     /// Charges a response to the connection until the transport takes it.
-    pub(crate) fn count(&self, answer: Result<T, Status>) -> MeteredResponse<T> {
-        let bytes = answer.as_ref().map_or(0, Message::encoded_len) as u64;
+    pub(crate) fn count(&self, response: Result<T, Status>) -> MeteredResponse<T> {
+        let bytes = response.as_ref().map_or(0, Message::encoded_len) as u64;
         let held = self.memory.as_ref().map(|memory| memory.another(bytes));
-        MeteredResponse { answer, _held: held }
+        MeteredResponse { response, _held: held }
     }
 
     /// Queues a response, waiting for capacity. Returns false if the client has disconnected.
-    pub(crate) async fn send(&self, answer: MeteredResponse<T>) -> bool {
-        self.sender.send(answer).await.is_ok()
+    pub(crate) async fn send(&self, response: MeteredResponse<T>) -> bool {
+        self.sender.send(response).await.is_ok()
     }
 
     /// Waits until the client has disconnected.
@@ -86,15 +87,15 @@ mod tests {
         let (caller, held) = lone_caller(1 << 20);
         let mut extensions = Extensions::new();
         extensions.insert(caller);
-        let (outgoing, answers) = answer_channel(4, &extensions);
-        let mut answers = pin!(answers);
-        let answer = || v1::ReadResponse { value: Some(vec![7; 600_000]), ..Default::default() };
+        let (outgoing, responses) = response_channel(4, &extensions);
+        let mut responses = pin!(responses);
+        let response = || v1::ReadResponse { value: Some(vec![7; 600_000]), ..Default::default() };
         assert!(outgoing.has_room().await);
-        assert!(outgoing.send(outgoing.count(Ok(answer()))).await);
+        assert!(outgoing.send(outgoing.count(Ok(response()))).await);
         assert!(held() > 600_000);
         // Reading the first response frees memory for another.
-        let (has_room, read) = tokio::join!(biased; outgoing.has_room(), answers.next());
+        let (has_room, read) = tokio::join!(biased; outgoing.has_room(), responses.next());
         assert!(has_room);
-        assert_eq!((read.unwrap().unwrap(), held()), (answer(), 0));
+        assert_eq!((read.unwrap().unwrap(), held()), (response(), 0));
     }
 }
