@@ -189,7 +189,7 @@ impl Api {
         let header_path = context.reader.inclusion(vault, height, size).map_err(query_failure)?;
         let block = BlockProof { note, header, header_path, consistency: None };
         let read = VerifiedRead { block, items: Vec::new() };
-        let subject = Subject::SingleFlight(Step { vault, keys: Vec::new(), read });
+        let subject = Subject::Latest(Step { vault, keys: Vec::new(), read });
         let voters = self.prove_voters(&bundle, vault).await?;
         Ok(SavedProof::new(voters, subject).encode())
     }
@@ -202,7 +202,7 @@ impl Api {
     ) -> Result<Vec<Step>, Failure> {
         let origin = log_origin(bundle, VaultRef::SYSTEM, bundle.system_log_epoch);
         let system = [bundle.system_voters()];
-        let at = ReadHeight::SingleFlight { min_height: 0 };
+        let at = ReadHeight::Latest { min_height: 0 };
         let (mut steps, mut search) = (Vec::new(), VoterSearch::new(bundle, vault));
         loop {
             let keys = search.keys();

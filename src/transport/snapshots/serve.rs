@@ -136,7 +136,7 @@ impl SnapshotServer {
         let mut unknown = Vec::new();
         for id in hold.snapshots.into_iter().map(SnapshotId) {
             match self.store.outgoing(id) {
-                Some(shard) => self.report(shard, id, (0, 0)),
+                Some(shard) => self.report(shard, id, 0, 0),
                 None => unknown.push(id),
             }
         }
@@ -171,7 +171,7 @@ impl SnapshotServer {
         let id = SnapshotId(fetch.snapshot);
         let shard = self.store.outgoing(id).ok_or_else(|| unknown(id))?;
         // A receiver that has to wait is alive as well.
-        self.report(shard, id, (fetch.file, fetch.offset));
+        self.report(shard, id, fetch.file, fetch.offset);
         match self.streams.clone().try_acquire_owned() {
             Ok(permit) => Ok((fetch, shard, permit)),
             Err(tokio::sync::TryAcquireError::NoPermits) => {
