@@ -78,7 +78,7 @@ impl NodeValues<'_> {
         self.gauge(
             "ledger_authorization_enabled",
             "1 if authorization is enabled, else 0.",
-            |node| f64::from(u8::from(!node.directory.copy.is_open())),
+            |node| f64::from(u8::from(!node.directory.copy.is_authorization_disabled())),
         );
         self.counter(
             "ledger_requests_rate_limited_total",

@@ -68,7 +68,7 @@ impl PeerService {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    fn serving(&self) -> Result<&PeerServices, Refusal> {
+    fn serving(&self) -> Result<&PeerServices, Box<Refusal>> {
         let refuse = |detail| self.state.refusal(RefusalReason::NotBootstrapped, detail);
         if self.state.established().is_none() {
             return Err(refuse("this node has not joined a cluster yet"));
@@ -90,11 +90,11 @@ impl PeerService {
         purpose: Purpose,
         bytes: &[u8],
         proof: Option<Proof>,
-    ) -> Result<GenesisPromise, Refusal> {
+    ) -> Result<GenesisPromise, Box<Refusal>> {
         let proof = proof.unwrap_or_default();
         let store = self.state.local().store;
         let statement = Statement::new(purpose, store, &proof.challenge).with(bytes);
-        if !self.state.local().credentials.is_open() {
+        if !self.state.local().credentials.lacks_join_secret() {
             self.state.check_fresh(&proof)?;
             self.state.check_join_secret(&statement, &proof)?;
         }
@@ -109,11 +109,12 @@ impl PeerService {
     fn change_genesis(
         &self,
         purpose: Purpose,
-        (promise, proof): (Vec<u8>, Option<Proof>),
+        promise: &[u8],
+        proof: Option<Proof>,
         change: fn(&PeerState, &GenesisPromise) -> Changed,
-    ) -> Result<Result<Vec<u8>, Refusal>, Status> {
+    ) -> Result<Result<Vec<u8>, Box<Refusal>>, Status> {
         self.check_no_fault()?;
-        let promise = match self.read_promise(purpose, &promise, proof) {
+        let promise = match self.read_promise(purpose, promise, proof) {
             Ok(promise) => promise,
             Err(refusal) => return Ok(Err(refusal)),
         };
@@ -124,12 +125,12 @@ impl PeerService {
         }
     }
 
-    async fn register(&self, request: JoinRequest) -> Result<Joined, Refusal> {
+    async fn register(&self, request: JoinRequest) -> Result<Joined, Box<Refusal>> {
         let serving = self.serving()?;
         self.state.check_protocol(request.protocol_version)?;
         let joining = self.joining_node(&request)?;
-        match self.state.authenticate_join(&request, &*serving.book)? {
-            Some(peer) => self.state.admit(&peer, &*serving.book)?,
+        match self.state.authenticate_join(&request, &*serving.resolver)? {
+            Some(peer) => self.state.admit(&peer, &*serving.resolver)?,
             // A data directory that was copied before it joined has no node ID, but the store of a member.
             None => {
                 let instance = request.instance_id.as_slice().try_into().ok();
@@ -148,7 +149,7 @@ impl PeerService {
         })
     }
 
-    fn joining_node(&self, request: &JoinRequest) -> Result<JoiningNode, Refusal> {
+    fn joining_node(&self, request: &JoinRequest) -> Result<JoiningNode, Box<Refusal>> {
         let malformed = |error: String| self.state.refusal(RefusalReason::Malformed, error);
         let store = self.state.parse_store(&request.store_id)?;
         let public_key = peers::public_key("public_key", &request.public_key)
@@ -169,7 +170,7 @@ impl PeerService {
         Ok(JoiningNode { node: founder, has_join_secret, feature_level })
     }
 
-    fn join_refusal(&self, refusal: JoinRejection) -> Refusal {
+    fn join_refusal(&self, refusal: JoinRejection) -> Box<Refusal> {
         let reason = match &refusal {
             JoinRejection::NotLeader { .. } => RefusalReason::NotLeader,
             JoinRejection::NameTaken(_) => RefusalReason::NameTaken,
@@ -192,10 +193,10 @@ impl PeerService {
         &self,
         serving: &PeerServices,
         frame: &Frame,
-    ) -> Result<AuthenticatedPeer, Refusal> {
+    ) -> Result<AuthenticatedPeer, Box<Refusal>> {
         let malformed = |detail: String| self.state.refusal(RefusalReason::Malformed, detail);
         peers::lane(frame.lane).map_err(|error| malformed(error.to_string()))?;
-        let peer = self.state.check_handshake(frame.identity.as_ref(), &*serving.book)?;
+        let peer = self.state.check_handshake(frame.identity.as_ref(), &*serving.resolver)?;
         let is_first = frame.sequence == 1 && frame.sender_store == peer.store().0;
         if !is_first || frame.messages.len() > FRAME_MESSAGES_MAX {
             return Err(malformed(
@@ -217,17 +218,23 @@ impl Peer for PeerService {
     ) -> Result<Response<HelloResponse>, Status> {
         let request = request.into_inner();
         let identity = request.identity.as_ref();
-        let checked =
-            self.serving().and_then(|serving| self.state.check_handshake(identity, &*serving.book));
-        let answer = match checked {
+        let checked = self
+            .serving()
+            .and_then(|serving| self.state.check_handshake(identity, &*serving.resolver));
+        let response = match checked {
             Ok(peer) => {
-                let (own, to) = (self.state.identity(), (peer.store(), &*request.challenge));
-                hello_response::Answer::Identity(self.state.prove(own, Purpose::Answer, to))
+                let (own, to) = (self.state.identity(), peer.store());
+                hello_response::Answer::Identity(self.state.prove(
+                    own,
+                    Purpose::Answer,
+                    to,
+                    &request.challenge,
+                ))
             }
-            Err(refusal) => hello_response::Answer::Refusal(refusal),
+            Err(refusal) => hello_response::Answer::Refusal(*refusal),
         };
         let disk = Some(self.state.disks().own().into());
-        Ok(Response::new(HelloResponse { answer: Some(answer), wall_ns: wall_clock_ns(), disk }))
+        Ok(Response::new(HelloResponse { answer: Some(response), wall_ns: wall_clock_ns(), disk }))
     }
 
     async fn exchange(
@@ -235,7 +242,7 @@ impl Peer for PeerService {
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let mut frames = request.into_inner();
-        let (replies, answer) = mpsc::channel(4);
+        let (replies, response) = mpsc::channel(4);
         let refuse = |refusal| {
             let reply = FrameReply { refusal: Some(refusal), ..FrameReply::default() };
             replies.try_send(Ok(reply)).expect("the channel is new");
@@ -243,8 +250,8 @@ impl Peer for PeerService {
         let serving = match self.serving() {
             Ok(serving) => serving,
             Err(refusal) => {
-                refuse(refusal);
-                return Ok(Response::new(ReceiverStream::new(answer)));
+                refuse(*refusal);
+                return Ok(Response::new(ReceiverStream::new(response)));
             }
         };
         let first = timeout(FIRST_FRAME_TIMEOUT, frames.message()).await;
@@ -253,20 +260,27 @@ impl Peer for PeerService {
         };
         match self.check_first(serving, &first) {
             Ok(peer) => {
-                let PeerServices { sink, book, .. } = serving.clone();
+                let PeerServices { sink, resolver, .. } = serving.clone();
                 let (state, open) = (self.state.clone(), self.state.open_stream(&peer));
-                let inbound =
-                    InboundStream { state, sink, book, peer, sequence: 1, replies, _open: open };
+                let inbound = InboundStream {
+                    state,
+                    sink,
+                    resolver,
+                    peer,
+                    sequence: 1,
+                    replies,
+                    _open: open,
+                };
                 let closing = self.state.closing();
                 inbound.deliver(first.messages);
                 tokio::spawn(inbound.receive(frames, closing));
             }
             Err(refusal) => {
                 tracing::warn!(detail = %refusal.detail, "rejected Raft stream from peer");
-                refuse(refusal);
+                refuse(*refusal);
             }
         }
-        Ok(Response::new(ReceiverStream::new(answer)))
+        Ok(Response::new(ReceiverStream::new(response)))
     }
 
     async fn probe(
@@ -280,7 +294,7 @@ impl Peer for PeerService {
             BootstrapState::Promised(promise) => (None, promise.encode()),
             BootstrapState::Member(cluster) => (Some(cluster), Vec::new()),
         };
-        let answer = ProbeResponse {
+        let response = ProbeResponse {
             cluster_id: peers::wire_cluster(cluster),
             founder: Some(wire_founder(&local.founder())),
             bootstrap_expect: local.bootstrap_expect,
@@ -292,9 +306,9 @@ impl Peer for PeerService {
         let asking = request.founder.map(|founder| self.state.parse_store(&founder.store_id));
         let proof = asking.and_then(Result::ok).map(|to| {
             let statement = Statement::new(Purpose::Probed, to, &request.challenge);
-            local.credentials.prove_secret(&statement.with_probe(&answer), &request.challenge)
+            local.credentials.prove_secret(&statement.with_probe(&response), &request.challenge)
         });
-        Ok(Response::new(ProbeResponse { proof, ..answer }))
+        Ok(Response::new(ProbeResponse { proof, ..response }))
     }
 
     async fn promise(
@@ -302,12 +316,16 @@ impl Peer for PeerService {
         request: Request<PromiseRequest>,
     ) -> Result<Response<PromiseResponse>, Status> {
         let PromiseRequest { promise, proof } = request.into_inner();
-        let sent = (promise, proof);
-        let answer = match self.change_genesis(Purpose::Promise, sent, PeerState::take_promise)? {
+        let response = match self.change_genesis(
+            Purpose::Promise,
+            &promise,
+            proof,
+            PeerState::take_promise,
+        )? {
             Ok(store_id) => promise_response::Answer::Promised(Promised { store_id }),
-            Err(refusal) => promise_response::Answer::Refusal(refusal),
+            Err(refusal) => promise_response::Answer::Refusal(*refusal),
         };
-        Ok(Response::new(PromiseResponse { answer: Some(answer) }))
+        Ok(Response::new(PromiseResponse { answer: Some(response) }))
     }
 
     async fn adopt(
@@ -315,27 +333,27 @@ impl Peer for PeerService {
         request: Request<AdoptRequest>,
     ) -> Result<Response<AdoptResponse>, Status> {
         let AdoptRequest { promise, proof } = request.into_inner();
-        let sent = (promise, proof);
-        let answer = match self.change_genesis(Purpose::Adopt, sent, PeerState::adopt)? {
-            Ok(store_id) => adopt_response::Answer::Adopted(Adopted { store_id }),
-            Err(refusal) => adopt_response::Answer::Refusal(refusal),
-        };
-        Ok(Response::new(AdoptResponse { answer: Some(answer) }))
+        let response =
+            match self.change_genesis(Purpose::Adopt, &promise, proof, PeerState::adopt)? {
+                Ok(store_id) => adopt_response::Answer::Adopted(Adopted { store_id }),
+                Err(refusal) => adopt_response::Answer::Refusal(*refusal),
+            };
+        Ok(Response::new(AdoptResponse { answer: Some(response) }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let answer = match self.register(request.into_inner()).await {
+        let response = match self.register(request.into_inner()).await {
             Ok(joined) => join_response::Answer::Joined(joined),
-            Err(refusal) => join_response::Answer::Refusal(refusal),
+            Err(refusal) => join_response::Answer::Refusal(*refusal),
         };
-        Ok(Response::new(JoinResponse { answer: Some(answer) }))
+        Ok(Response::new(JoinResponse { answer: Some(response) }))
     }
 
     async fn directory(
         &self,
         request: Request<DirectoryRequest>,
     ) -> Result<Response<Self::DirectoryStream>, Status> {
-        let serving = self.serving().map_err(not_ready)?;
+        let serving = self.serving().map_err(|_| not_ready())?;
         let DirectoryRequest { from_revision, log_epoch } = request.into_inner();
         let inner = serving.directory.follow(from_revision, log_epoch).await?;
         let mut closing = self.state.closing();
@@ -349,7 +367,7 @@ impl Peer for PeerService {
         &self,
         request: Request<LookupVaultRequest>,
     ) -> Result<Response<LookupVaultResponse>, Status> {
-        let serving = self.serving().map_err(not_ready)?;
+        let serving = self.serving().map_err(|_| not_ready())?;
         let request = request.into_inner();
         let vault = VaultRef::new(request.namespace, request.vault);
         Ok(Response::new(serving.directory.lookup_vault(vault).await?))
@@ -359,13 +377,13 @@ impl Peer for PeerService {
         &self,
         request: Request<LookupNodeRequest>,
     ) -> Result<Response<LookupNodeResponse>, Status> {
-        let serving = self.serving().map_err(not_ready)?;
+        let serving = self.serving().map_err(|_| not_ready())?;
         let node = NodeId(request.into_inner().node_id);
         Ok(Response::new(serving.directory.lookup_node(node)))
     }
 }
 
-fn not_ready(_: Refusal) -> Failure {
+fn not_ready() -> Failure {
     Failure::not_ready("the metadata service has not started yet")
 }
 
@@ -391,7 +409,7 @@ impl Stream for ClosableStream {
 struct InboundStream {
     state: Arc<PeerState>,
     sink: Arc<dyn crate::membership::FrameSink>,
-    book: Arc<dyn crate::membership::AddressBook>,
+    resolver: Arc<dyn crate::membership::PeerResolver>,
     peer: AuthenticatedPeer,
     sequence: u64,
     replies: mpsc::Sender<Result<FrameReply, Status>>,
@@ -408,7 +426,7 @@ impl InboundStream {
             };
             let Ok(Some(frame)) = next else { return };
             if let Err(refusal) = self.check(&frame) {
-                let refusal = Some(self.state.sign_refusal(refusal, &self.peer));
+                let refusal = Some(self.state.sign_refusal(*refusal, &self.peer));
                 // Do not wait for a sender that does not read its replies.
                 let _ = self.replies.try_send(Ok(FrameReply { refusal, ..FrameReply::default() }));
                 return;
@@ -431,7 +449,7 @@ impl InboundStream {
     }
 
     /// Checks a later frame, and that its sender is still accepted.
-    fn check(&self, frame: &Frame) -> Result<(), Refusal> {
+    fn check(&self, frame: &Frame) -> Result<(), Box<Refusal>> {
         let malformed = |detail: &str| Err(self.state.refusal(RefusalReason::Malformed, detail));
         if frame.sender_store != self.peer.store().0 {
             return malformed("frame sender does not match the stream's sender");
@@ -442,7 +460,7 @@ impl InboundStream {
         if frame.messages.len() > FRAME_MESSAGES_MAX {
             return malformed("frame has too many messages");
         }
-        self.state.check_still(&self.peer, &*self.book)
+        self.state.check_still(&self.peer, &*self.resolver)
     }
 
     /// Delivers all messages of a frame to the shards in one batch.

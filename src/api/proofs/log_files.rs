@@ -228,9 +228,9 @@ impl Api {
             ..v1::VerifiedGetRequest::default()
         });
         request.set_timeout(PROOF_TIME_MAX);
-        let answer = Box::pin(self.verified_get(request)).await?.into_inner();
+        let response = Box::pin(self.verified_get(request)).await?.into_inner();
         let malformed = |_| Failure::Internal("failed to decode this cluster's proof");
-        VerifiedRead::decode(&answer.package).map_err(malformed)
+        VerifiedRead::decode(&response.package).map_err(malformed)
     }
 }
 

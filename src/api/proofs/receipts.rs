@@ -63,11 +63,11 @@ impl Api {
     ) -> Result<Response<v1::GetReceiptResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
         let asked = ReceiptQuery::of(&message)?;
-        let local = |owner| self.receipt_here(&call, owner, asked);
+        let local = |owner| self.receipt_locally(&call, owner, asked);
         call.serve(method::GET_RECEIPT, asked.vault, message, local).await
     }
 
-    async fn receipt_here(
+    async fn receipt_locally(
         &self,
         call: &Call,
         owner: Owner,
@@ -117,7 +117,7 @@ impl Api {
         let freshness = Freshness { consistency: Consistency::Eventual, height_min };
         let local = |_: &VaultRow, _: &v1::GetConsistencyProofRequest| {
             let path = call.context.reader.consistency(vault, from_size, to_size);
-            Ok(consistency_response((from_size, to_size), path.map_err(query_failure)?, None))
+            Ok(consistency_response(from_size, to_size, path.map_err(query_failure)?, None))
         };
         call.read(
             method::GET_CONSISTENCY_PROOF,
@@ -138,12 +138,13 @@ impl Api {
         let to_size = signed.state.size;
         let path = call.context.reader.consistency(owner.vault, from_size, to_size);
         let path = path.map_err(query_failure)?;
-        Ok(consistency_response((from_size, to_size), path, Some(signed.note.clone())))
+        Ok(consistency_response(from_size, to_size, path, Some(signed.note.clone())))
     }
 }
 
 fn consistency_response(
-    (from_size, to_size): (u64, u64),
+    from_size: u64,
+    to_size: u64,
     path: Vec<Digest>,
     note: Option<Vec<u8>>,
 ) -> v1::GetConsistencyProofResponse {
@@ -153,7 +154,7 @@ fn consistency_response(
 
 /// Finds the transaction in its block and computes its inclusion path from the other transactions.
 fn find(block: StoredBlock, wanted: TransactionChoice) -> Result<FoundTransaction, Failure> {
-    let place = match wanted {
+    let position = match wanted {
         TransactionChoice::Id(tx_id) => {
             block.transactions.iter().position(|(transaction, _)| transaction.tx_id == tx_id)
         }
@@ -162,12 +163,13 @@ fn find(block: StoredBlock, wanted: TransactionChoice) -> Result<FoundTransactio
         }
     };
     let count = block.transactions.len() as u64;
-    let place = place.ok_or(Failure::NoSuchTransaction { height: block.header.height, count })?;
+    let position =
+        position.ok_or(Failure::NoSuchTransaction { height: block.header.height, count })?;
     let leaves: Vec<Digest> =
         block.transactions.iter().map(|(_, bytes)| transaction::tx_leaf(bytes)).collect();
-    let path = transaction::inclusion_path(&leaves, place);
-    let (_, bytes) = block.transactions.into_iter().nth(place).expect("the index is in range");
-    let index = u32::try_from(place).expect("a header counts its transactions in 32 bits");
+    let path = transaction::inclusion_path(&leaves, position);
+    let (_, bytes) = block.transactions.into_iter().nth(position).expect("the index is in range");
+    let index = u32::try_from(position).expect("a header counts its transactions in 32 bits");
     Ok(FoundTransaction { bytes, index, path })
 }
 

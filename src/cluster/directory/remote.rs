@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 use tracing::{debug, info, warn};
 
-use super::{MetadataCache, RETRY_PAUSE, ask_for_vault, connect};
+use super::{MetadataCache, RETRY_PAUSE, connect, request_vault};
 use crate::cluster::majority::{VoterSets, quorum_agrees};
 use crate::membership::PeerRegistry;
 use crate::transport::forwarding_proof::MemberPass;
@@ -31,7 +31,7 @@ use crate::transport::forwarding_proof::MemberPass;
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum lag of a healthy node behind another. An election in `_system` takes less.
 const LAG_TIME_MAX: Duration = Duration::from_secs(3);
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of peers that are asked in addition to the cached replicas of `_system`.
 const OTHERS_ASKED_MAX: usize = 8;
 /// Number of peers that must lack a revision before it counts as forged. A single one may be partitioned or dishonest.
@@ -161,17 +161,17 @@ async fn doubt(
 
 /// The revisions of the peers that respond, which are those with a replica of `_system`.
 async fn revisions(asked: BTreeSet<String>, pass: &MemberPass) -> Vec<(String, u64)> {
-    let mut answers = JoinSet::new();
+    let mut responses = JoinSet::new();
     for address in asked {
         let pass = pass.clone();
-        answers.spawn(async move {
-            let asking = ask_for_vault(&address, VaultRef::SYSTEM, &pass);
-            let answer = timeout(ANSWER_TIME_MAX, asking).await;
-            let (revision, _) = answer.ok()?.ok()?;
+        responses.spawn(async move {
+            let asking = request_vault(&address, VaultRef::SYSTEM, &pass);
+            let response = timeout(RESPONSE_TIMEOUT, asking).await;
+            let (revision, _) = response.ok()?.ok()?;
             Some((address, revision))
         });
     }
-    answers.join_all().await.into_iter().flatten().collect()
+    responses.join_all().await.into_iter().flatten().collect()
 }
 
 /// Follows one peer until the stream ends or fails. Sets `sender` to its address whenever the cache accepts a revision.
@@ -189,8 +189,7 @@ async fn follow_one(
             return Err("peer sent a delta instead of the requested full metadata".into());
         }
         let have = cache.copy.revision();
-        let offered = (number, log_epoch_of(&changes));
-        match next_step((have, cache.log_epoch()), offered, is_full) {
+        match next_step(have, cache.log_epoch(), number, log_epoch_of(&changes), is_full) {
             Step::Refuse => return Err(Box::new(EarlierLogEpoch)),
             Step::Wait => {
                 was_behind = true;
@@ -233,21 +232,22 @@ async fn quorum_is_in_current_epoch(cache: &MetadataCache) -> bool {
     let from_revision = from_revision.saturating_sub(1);
     let system = cache.copy.shard(ShardId::SYSTEM);
     let Some(voters) = system.map(|system| VoterSets::of(&system)) else { return false };
-    let mut answers = JoinSet::new();
+    let mut responses = JoinSet::new();
     for node in voters.nodes() {
         let (Some(address), pass) = (cache.address(node), cache.pass.clone()) else { continue };
-        answers.spawn(async move {
-            let asking = has_log(&address, (from_revision, log_epoch), &pass);
-            (node, matches!(timeout(ANSWER_TIME_MAX, asking).await, Ok(Ok(true))))
+        responses.spawn(async move {
+            let asking = has_log(&address, from_revision, log_epoch, &pass);
+            (node, matches!(timeout(RESPONSE_TIMEOUT, asking).await, Ok(Ok(true))))
         });
     }
-    quorum_agrees(answers, |nodes| voters.has_majority_in_one(nodes)).await
+    quorum_agrees(responses, |nodes| voters.has_majority_in_one(nodes)).await
 }
 
 /// True if the peer has a replica of `_system` in this log epoch.
 async fn has_log(
     address: &str,
-    (from_revision, log_epoch): (u64, u64),
+    from_revision: u64,
+    log_epoch: u64,
     pass: &MemberPass,
 ) -> Result<bool, Box<dyn Error + Send + Sync>> {
     let mut client = connect(address, pass).await?;
@@ -275,7 +275,7 @@ enum Step {
 
 /// Compares an offered revision with the cache's, each with its log epoch if known. Quorum recovery starts a new log
 /// epoch and may discard revisions that the cache already has.
-fn next_step((have, own): (u64, u64), (number, log): (u64, Option<u64>), is_full: bool) -> Step {
+fn next_step(have: u64, own: u64, number: u64, log: Option<u64>, is_full: bool) -> Step {
     // An empty or retracted cache accepts any log epoch.
     let log = log.filter(|_| have > 0).unwrap_or(own);
     match log.cmp(&own) {
@@ -347,18 +347,18 @@ mod tests {
 
     #[test]
     fn later_log_epoch_replaces_cache_even_at_lower_revision() {
-        let own = (100, 7);
-        assert_eq!(next_step(own, (97, Some(9)), false), Step::RequestFull);
-        assert_eq!(next_step(own, (97, Some(9)), true), Step::Begin);
-        assert_eq!(next_step(own, (103, Some(9)), true), Step::Begin);
-        assert_eq!(next_step(own, (101, Some(3)), true), Step::Refuse);
-        assert_eq!(next_step((0, 7), (97, Some(3)), true), Step::Take, "the copy was retracted");
+        let step = |number, log, is_full| next_step(100, 7, number, log, is_full);
+        assert_eq!(step(97, Some(9), false), Step::RequestFull);
+        assert_eq!(step(97, Some(9), true), Step::Begin);
+        assert_eq!(step(103, Some(9), true), Step::Begin);
+        assert_eq!(step(101, Some(3), true), Step::Refuse);
+        assert_eq!(next_step(0, 7, 97, Some(3), true), Step::Take, "the copy was retracted");
         // Within one log epoch, the higher revision wins.
         for log in [None, Some(7)] {
-            assert_eq!(next_step(own, (99, log), true), Step::Wait);
-            assert_eq!(next_step(own, (100, log), false), Step::Wait);
-            assert_eq!(next_step(own, (100, log), true), Step::Take);
-            assert_eq!(next_step(own, (101, log), false), Step::Take);
+            assert_eq!(step(99, log, true), Step::Wait);
+            assert_eq!(step(100, log, false), Step::Wait);
+            assert_eq!(step(100, log, true), Step::Take);
+            assert_eq!(step(101, log, false), Step::Take);
         }
     }
 

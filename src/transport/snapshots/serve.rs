@@ -24,8 +24,8 @@ use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
 use super::{SnapshotReports, fail_point};
-use crate::limits::admission::{Rate, TokenBucket};
-use crate::membership::{AddressBook, Membership};
+use crate::limits::token_bucket::{Rate, TokenBucket};
+use crate::membership::{Membership, PeerResolver};
 
 /// Maximum number of chunks per stream that are read but not sent yet.
 const CHUNKS_QUEUED_MAX: usize = 4;
@@ -59,13 +59,13 @@ impl ServeLimits {
 type Outcome = Result<FetchResponse, Status>;
 
 /// Why a request is rejected: the reason code and an explanation.
-type RefusalText = (FetchRefusalReason, String);
+type RejectionDetail = (FetchRefusalReason, String);
 
 /// Serves snapshots to the other nodes of a cluster.
 pub struct SnapshotServer {
     cluster: ClusterId,
     store: Arc<SnapshotStore>,
-    book: Arc<dyn AddressBook>,
+    resolver: Arc<dyn PeerResolver>,
     reports: Arc<dyn SnapshotReports>,
     limits: ServeLimits,
     /// Bytes per second over all streams.
@@ -77,18 +77,18 @@ pub struct SnapshotServer {
 }
 
 impl SnapshotServer {
-    /// Serves snapshots from `store` to members of the cluster, which `book` knows.
+    /// Serves snapshots from `store` to members of the cluster, which `resolver` knows.
     pub fn new(
         cluster: ClusterId,
         store: Arc<SnapshotStore>,
-        book: Arc<dyn AddressBook>,
+        resolver: Arc<dyn PeerResolver>,
         reports: Arc<dyn SnapshotReports>,
         limits: ServeLimits,
     ) -> Arc<SnapshotServer> {
         Arc::new(SnapshotServer {
             cluster,
             store,
-            book,
+            resolver,
             reports,
             bucket: Mutex::new(TokenBucket::new(Instant::now().into_std())),
             streams: Arc::new(Semaphore::new(limits.streams_max)),
@@ -110,7 +110,7 @@ impl SnapshotServer {
     }
 
     fn open(self: &Arc<Self>, request: FetchRequest) -> ReceiverStream<Outcome> {
-        let (pieces, answer) = mpsc::channel(CHUNKS_QUEUED_MAX);
+        let (pieces, response) = mpsc::channel(CHUNKS_QUEUED_MAX);
         match self.admit(request) {
             Ok((fetch, shard, permit)) => {
                 let stream = ChunkStream { server: self.clone(), shard, pieces, _permit: permit };
@@ -125,18 +125,18 @@ impl SnapshotServer {
                 pieces.try_send(Ok(refusal(refused))).expect("the channel is new");
             }
         }
-        ReceiverStream::new(answer)
+        ReceiverStream::new(response)
     }
 
     /// Records which snapshots a receiver still wants, and returns those that do not exist.
-    fn hold(&self, request: HoldRequest) -> Result<Vec<SnapshotId>, RefusalText> {
+    fn hold(&self, request: HoldRequest) -> Result<Vec<SnapshotId>, RejectionDetail> {
         let hold = HoldInput::try_from(request)
             .map_err(|error| (FetchRefusalReason::Malformed, error.to_string()))?;
         self.check_asking(hold.cluster, hold.node, hold.store)?;
         let mut unknown = Vec::new();
         for id in hold.snapshots.into_iter().map(SnapshotId) {
             match self.store.outgoing(id) {
-                Some(shard) => self.report(shard, id, (0, 0)),
+                Some(shard) => self.report(shard, id, 0, 0),
                 None => unknown.push(id),
             }
         }
@@ -149,12 +149,12 @@ impl SnapshotServer {
         cluster: ClusterId,
         node: NodeId,
         store: StoreId,
-    ) -> Result<(), RefusalText> {
+    ) -> Result<(), RejectionDetail> {
         if cluster != self.cluster {
             let detail = "the requesting node belongs to another cluster".to_owned();
             return Err((FetchRefusalReason::OtherCluster, detail));
         }
-        if self.book.membership(node) != Membership::Member(store) {
+        if self.resolver.membership(node) != Membership::Member(store) {
             let detail = format!("node {node} with store {store} is not a known member");
             return Err((FetchRefusalReason::UnknownStore, detail));
         }
@@ -164,14 +164,14 @@ impl SnapshotServer {
     fn admit(
         &self,
         request: FetchRequest,
-    ) -> Result<(FetchInput, ShardId, OwnedSemaphorePermit), RefusalText> {
+    ) -> Result<(FetchInput, ShardId, OwnedSemaphorePermit), RejectionDetail> {
         let fetch = FetchInput::try_from(request)
             .map_err(|error| (FetchRefusalReason::Malformed, error.to_string()))?;
         self.check_asking(fetch.cluster, fetch.node, fetch.store)?;
         let id = SnapshotId(fetch.snapshot);
         let shard = self.store.outgoing(id).ok_or_else(|| unknown(id))?;
         // A receiver that has to wait is alive as well.
-        self.report(shard, id, (fetch.file, fetch.offset));
+        self.report(shard, id, fetch.file, fetch.offset);
         match self.streams.clone().try_acquire_owned() {
             Ok(permit) => Ok((fetch, shard, permit)),
             Err(tokio::sync::TryAcquireError::NoPermits) => {
@@ -188,7 +188,7 @@ impl SnapshotServer {
     }
 
     /// Reports to the shard that a receiver is alive and what it has, unless the last report was very recent.
-    fn report(&self, shard: ShardId, id: SnapshotId, place: (u32, u64)) {
+    fn report(&self, shard: ShardId, id: SnapshotId, file: u32, offset: u64) {
         let mut reported = self.reported.lock();
         reported.retain(|_, at| at.elapsed() < PROGRESS_EVERY);
         if reported.contains_key(&id) {
@@ -196,7 +196,7 @@ impl SnapshotServer {
         }
         reported.insert(id, Instant::now());
         drop(reported);
-        self.reports.progress(shard, id, place);
+        self.reports.progress(shard, id, file, offset);
     }
 
     /// Waits until this many bytes may be sent. Streams wait for each other's bytes, not for the lock.
@@ -241,22 +241,26 @@ impl ChunkStream {
     }
 
     /// Sends everything from this position on; returns the number of bytes.
-    async fn send_from(&self, id: SnapshotId, file: u32, offset: u64) -> Result<u64, String> {
+    async fn send_from(
+        &self,
+        id: SnapshotId,
+        mut file: u32,
+        mut offset: u64,
+    ) -> Result<u64, String> {
         let server = &self.server;
-        let mut place = (file, offset);
         let mut sent = 0;
         loop {
             let (store, bytes_max) = (server.store.clone(), server.piece_bytes());
             let is_first = sent == 0;
             let reading = tokio::task::spawn_blocking(move || {
                 fail_point!("snapshot::serve_chunk");
-                read_piece(&store, id, place, bytes_max, is_first)
+                read_piece(&store, id, file, offset, bytes_max, is_first)
             });
             let piece = match reading.await.map_err(|error| error.to_string())? {
                 Ok(Some(piece)) => piece,
                 Ok(None) => {
                     // The final report must not be suppressed after a fast transfer.
-                    server.reports.progress(self.shard, id, place);
+                    server.reports.progress(self.shard, id, file, offset);
                     return Ok(sent);
                 }
                 Err(refused) => {
@@ -267,9 +271,9 @@ impl ChunkStream {
             };
             let bytes = piece.data.len() as u64;
             server.wait_for_rate(bytes).await;
-            place = (piece.file, piece.offset + bytes);
+            (file, offset) = (piece.file, piece.offset + bytes);
             self.put(FetchResponse { answer: Some(Answer::Chunk(piece.into())) }).await?;
-            server.report(self.shard, id, place);
+            server.report(self.shard, id, file, offset);
             sent += bytes;
         }
     }
@@ -287,17 +291,20 @@ impl ChunkStream {
 fn read_piece(
     store: &SnapshotStore,
     id: SnapshotId,
-    place: (u32, u64),
+    first_file: u32,
+    first_offset: u64,
     bytes_max: usize,
     is_first: bool,
-) -> Result<Option<Piece>, RefusalText> {
-    let (mut file, mut offset) = place;
+) -> Result<Option<Piece>, RejectionDetail> {
+    let (mut file, mut offset) = (first_file, first_offset);
     loop {
         let data = match store.read_chunk(id, file, offset, bytes_max) {
             Ok(data) => data,
             Err(SnapshotError::Unknown(_)) => return Err(unknown(id)),
             // It is the end of the snapshot only if the position follows one of its files.
-            Err(SnapshotError::UnknownFile { .. }) if !is_first || (file, offset) != place => {
+            Err(SnapshotError::UnknownFile { .. })
+                if !is_first || (file, offset) != (first_file, first_offset) =>
+            {
                 return Ok(None);
             }
             Err(error) => return Err((FetchRefusalReason::Unreadable, error.to_string())),
@@ -310,12 +317,13 @@ fn read_piece(
     }
 }
 
-fn unknown(id: SnapshotId) -> RefusalText {
+fn unknown(id: SnapshotId) -> RejectionDetail {
     (FetchRefusalReason::UnknownSnapshot, format!("snapshot {id} not found"))
 }
 
 /// A rejection as a response message.
-fn refusal((reason, detail): RefusalText) -> FetchResponse {
+fn refusal(text: RejectionDetail) -> FetchResponse {
+    let (reason, detail) = text;
     let refusal = FetchRefusal { reason: reason.into(), detail };
     FetchResponse { answer: Some(Answer::Refusal(refusal)) }
 }
