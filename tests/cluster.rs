@@ -72,6 +72,7 @@ mod services;
 mod signing_crashes;
 mod store;
 mod tool_output;
+mod tutorial;
 mod unknown_peers;
 mod unwritable;
 mod updates;

@@ -11,6 +11,7 @@ use ledger_tests::documents::{COMMAND_PLACEHOLDERS, command_lines};
 use ledger_tests::{on_terminal, repository_file, server_program, tool_program};
 
 use super::harness::*;
+use super::tutorial::TUTORIAL;
 
 /// Commands that need more nodes, another cluster or interactive confirmation, with the tests that run them.
 const ELSEWHERE: [(&str, &str); 20] = [
@@ -121,6 +122,10 @@ fn run_all(shell: &Shell, cluster: &Cluster) -> usize {
     let cluster_id = status["nodes"][0]["cluster"].as_str().unwrap();
     let mut count = 0;
     for (number, line) in command_lines().iter().enumerate() {
+        // The tutorial needs an empty cluster, so it has its own test.
+        if line.place.contains(TUTORIAL) {
+            continue;
+        }
         let (file, archive) = (format!("file-{number}"), format!("file-{number}.tar.gz"));
         let here = [
             ("FILE", file.as_str()),
