@@ -50,9 +50,9 @@ lint: setup ## Check formatting, clippy and documentation; warnings are errors
 	cargo clippy $(CARGO_SCOPE) --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_SCOPE) --no-deps
 
-release: export CARGO_PROFILE_RELEASE_DEBUG := line-tables-only
-release: setup ## Build the server and the CLI for deployment, without fail points
-	@$(CARGO) build --release --locked -p ledger -p ledger-cli --bins
+release: export CARGO_PROFILE_DIST_DEBUG := line-tables-only
+release: setup ## Build the server and the CLI for deployment into target/dist: link-time optimization, no fail points
+	@$(CARGO) build --profile dist --locked -p ledger -p ledger-cli --bins
 
 setup: ## Check for the tools that the build needs, and install them if run as root
 	@./xtask/setup.sh
@@ -112,5 +112,5 @@ bench: build ## Measure the state tree (ARGS="5000000" for five million keys, AR
 
 bench-peers: setup ## Compare Ledger with etcd (ARGS="--seconds 4 --loads write-64"; --report updates benches/README.md)
 	@./benches/peers/install-etcd.sh
-	@$(CARGO) build $(CARGO_SCOPE) --bin ledger --bin peers
-	@$(BINARIES)/peers $(ARGS)
+	@$(CARGO) build --profile dist --workspace --locked --bin ledger --bin peers
+	@$(CARGO_TARGET_DIR)/dist/peers $(ARGS)

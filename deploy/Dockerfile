@@ -22,8 +22,8 @@ FROM tools AS build
 COPY --from=rocksdb /root/.cache/inferadb-ledger/rocksdb /root/.cache/inferadb-ledger/rocksdb
 WORKDIR /source
 COPY . .
-RUN CARGO_PROFILE_RELEASE_DEBUG=line-tables-only cargo build --release --locked -p ledger -p ledger-cli --bins \
-    && deploy/programs.sh /target/release /image/usr/local/bin /debug
+RUN CARGO_PROFILE_DIST_DEBUG=line-tables-only cargo build --profile dist --locked -p ledger -p ledger-cli --bins \
+    && deploy/programs.sh /target/dist /image/usr/local/bin /debug
 
 FROM scratch AS debug
 COPY --from=build /debug/ /
