@@ -41,7 +41,7 @@ impl Mover<'_> {
         target: ShardId,
         dry_run: bool,
     ) -> Result<VaultMove, ClientError> {
-        self.client.move_vaults(vaults, target, (dry_run, self.pause.pause_max)).await
+        self.client.move_vaults(vaults, target, dry_run, self.pause.pause_max).await
     }
 
     /// Repeats the request until the background move completes, and prints the next step whenever it changes.

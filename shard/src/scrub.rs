@@ -26,7 +26,7 @@ const PIECE_BYTES: u64 = 256 << 10;
 /// Bytes charged for seeking to a range, so that many small vaults are also read slowly.
 const RANGE_BYTES: u64 = 4 << 10;
 /// Bytes charged for each shard, so that a pass over thousands of empty shards is not a continuous load.
-const SHARD_BYTES: u64 = 64 << 10;
+const SHARD_BYTES: u64 = 256 << 10;
 /// Pause between two passes.
 const SCRUB_PASS_INTERVAL: Duration = Duration::from_secs(10);
 /// Scrub rate after corruption was found, since adjacent data may be corrupt too.
@@ -202,10 +202,10 @@ impl Scrub<'_> {
     fn range(
         &self,
         family: Family,
-        (from, to): (Vec<u8>, Vec<u8>),
+        keys: (Vec<u8>, Vec<u8>),
         rate: u64,
     ) -> Result<Result<(), StoreError>, Shutdown> {
-        let mut next = Some(from);
+        let (mut next, to) = (Some(keys.0), keys.1);
         while let Some(from) = next {
             let bytes = match read_piece(self.store, family, &from..&to, PIECE_BYTES) {
                 Ok((bytes, rest)) => {

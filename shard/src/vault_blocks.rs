@@ -168,7 +168,7 @@ impl VaultBlocks<'_> {
         let bounds: Vec<&[u8]> = [start].into_iter().chain(firsts).chain([end]).collect();
         for piece in bounds.windows(2) {
             let (from, to) = (piece[0], piece[1]);
-            self.store.rewrite_vault_rows((from, to), || self.live_rows(from, to))?;
+            self.store.rewrite_vault_rows(from, to, || self.live_rows(from, to))?;
         }
         self.store.sync()?;
         Ok(self.store.flush(&[Family::Vaults])?)

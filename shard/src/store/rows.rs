@@ -101,7 +101,8 @@ impl Store {
     /// changes.
     pub(crate) fn rewrite_vault_rows<E: From<StoreError>>(
         &self,
-        (from, to): (&[u8], &[u8]),
+        from: &[u8],
+        to: &[u8],
         rows: impl FnOnce() -> Result<Vec<(Vec<u8>, Vec<u8>)>, E>,
     ) -> Result<(), E> {
         let (family, mut failed) = (self.family(Family::Vaults), None);
