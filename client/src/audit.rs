@@ -44,7 +44,7 @@ pub struct Audit {
     /// Sequence number of the trust bundle.
     bundle_sequence: Option<u64>,
     checkpoint: Option<VerifiedCheckpoint>,
-    /// The last block of that checkpoint.
+    /// Header of the last block of the trusted checkpoint.
     signed_header: Option<BlockHeader>,
     signers: Vec<Signer>,
     members: Vec<Member>,
@@ -157,7 +157,7 @@ impl Audit {
             let mut attempt = Attempt::new(self.vault);
             if let Err(error) = self.read_on(&mut attempt, &member, of, reported).await {
                 self.note(Some(&member.name), &error);
-                // Its findings so far count only if no other replica gets further.
+                // The attempt's findings count only if no other replica gets further.
                 if attempt.findings.is_empty() {
                     continue;
                 }
@@ -287,7 +287,7 @@ impl Audit {
         self.note(None, error);
     }
 
-    /// Records an error as a finding or an obstacle.
+    /// Records an error as a finding or as a check that could not run.
     fn note(&mut self, node: Option<&str>, error: &ClientError) {
         let node = node.map(str::to_owned);
         match meaning(error) {
@@ -312,7 +312,7 @@ impl Audit {
         }
     }
 
-    /// The vault.
+    /// The audited vault.
     pub fn vault(&self) -> VaultRef {
         self.vault
     }
@@ -383,9 +383,9 @@ impl Audit {
 pub struct ReplaySummary {
     /// Blocks, including genesis.
     pub blocks: u64,
-    /// Transactions in these blocks.
+    /// Number of replayed transactions.
     pub transactions: u64,
-    /// Operations in these transactions.
+    /// Number of replayed operations.
     pub operations: u64,
     /// Keys present afterwards, including the descriptor.
     pub keys: u64,
@@ -395,7 +395,7 @@ pub struct ReplaySummary {
     pub state_root: Digest,
 }
 
-/// Appends a finding or an obstacle unless it is a duplicate.
+/// Appends an item unless it is a duplicate.
 fn add<T: PartialEq>(known: &mut Vec<T>, one: T) {
     if !known.contains(&one) {
         known.push(one);

@@ -342,12 +342,12 @@ fn groups<'a>(statuses: &'a [&v1::GetStatusResponse]) -> impl Iterator<Item = &'
     statuses.iter().flat_map(|status| status.system.iter().chain(&status.groups))
 }
 
-/// `1 vault`, `2 vaults`.
+/// Formats a count with its noun: `1 vault`, `2 vaults`.
 pub fn counted(count: u64, what: &str) -> String {
     if count == 1 { format!("1 {what}") } else { format!("{count} {what}s") }
 }
 
-/// `a`, `a and b`, `a, b and c`.
+/// Joins items as in a sentence: `a`, `a and b`, `a, b and c`.
 pub fn joined<T: AsRef<str>>(items: &[T], word: &str) -> String {
     let items: Vec<&str> = items.iter().map(AsRef::as_ref).collect();
     match items.split_last() {

@@ -21,7 +21,7 @@ pub enum TrustSource {
     /// The bundle pinned in `state_dir`, if any. Without one, verified reads fail.
     #[default]
     Pinned,
-    /// From a trust file provided by an operator.
+    /// Reads the bundle from a trust file provided by an operator.
     File(PathBuf),
     /// Like `File`, from a bundle that the application has already read.
     Bundle(TrustBundle),
@@ -37,7 +37,7 @@ pub enum ClientGuard {
     /// A generated secret, persisted in the state directory if there is one, otherwise generated per process.
     #[default]
     Own,
-    /// This secret, for processes that share one ID: 16 to 256 printable characters, without spaces.
+    /// An explicit secret, for processes that share one client ID: 16 to 256 printable characters, without spaces.
     Secret(String),
     /// No secret: any writer can use the ID, as with clients that do not support secrets.
     Open,

@@ -105,15 +105,15 @@ pub struct WriteRejection {
     pub code: RejectionCode,
     /// The key whose condition failed; empty if no condition did.
     pub key: String,
-    /// That key's version, if the key exists.
+    /// Current version of the key whose condition failed, if the key exists.
     pub current_version: Option<u64>,
-    /// That key's value, if the key exists and the value is small.
+    /// Current value of the key whose condition failed, if the key exists and the value is small.
     pub current_value: Option<Vec<u8>>,
     /// Human-readable message.
     pub message: String,
     /// The earlier transaction with the same sequence number or idempotency key.
     pub committed_tx: Option<TxId>,
-    /// The block that contains that transaction.
+    /// Height of the block that contains the already committed transaction.
     pub committed_height: Option<u64>,
 }
 
@@ -203,7 +203,7 @@ fn unknown_suffix(outcome_unknown: bool) -> &'static str {
     if outcome_unknown { "; the outcome of the write is unknown" } else { "" }
 }
 
-/// Why something failed verification.
+/// Why a response failed verification.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the error messages document the fields")]

@@ -213,7 +213,7 @@ fn create_new(path: &Path) -> io::Result<File> {
 fn claim_and_rename(temporary: NamedTempFile, destination: &Path) -> io::Result<File> {
     create_new(destination)?;
     temporary.persist(destination).map_err(|failed| {
-        // The error of the rename is the one to report.
+        // Ignore cleanup errors and report the rename error.
         let _ = fs::remove_file(destination);
         failed.error
     })

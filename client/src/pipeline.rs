@@ -65,7 +65,7 @@ pub struct PendingWrite {
     answer: oneshot::Receiver<Result<CallResponse<v1::WriteResponse>, ClientError>>,
 }
 
-/// A write between its attempts.
+/// State of a pipelined write, kept across retries.
 #[derive(Debug)]
 struct Entry {
     body: Bytes,
@@ -81,7 +81,7 @@ struct Entry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WhenDropped {
     Continue,
-    /// It is not retried, like a unary call.
+    /// The write is not retried, like a dropped unary call.
     Cancel,
 }
 
@@ -96,7 +96,7 @@ struct PipelineState {
     failures: Mutex<HashMap<VaultRef, Instant>>,
 }
 
-/// The links of a pipeline by address.
+/// A pipeline's links (one write stream per node), by node address.
 #[derive(Debug, Default)]
 struct Links {
     links: HashMap<Arc<str>, Arc<Link>>,
@@ -281,7 +281,8 @@ impl PipelineState {
         });
     }
 
-    /// How to charge a failure of a write to this vault: when a leader fails, all writes in progress fail at once.
+    /// Whether a failed write to this vault counts against shared retry state. When a leader fails, all in-flight
+    /// writes fail at once and should count only once.
     fn charge(&self, vault: Option<VaultRef>) -> Charge {
         let Some(vault) = vault else { return Charge::Full };
         let now = Instant::now();

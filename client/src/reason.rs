@@ -118,7 +118,7 @@ reasons! {
     MalformedMessage = "MALFORMED_MESSAGE",
     /// The request exceeds the size limit.
     RequestTooLarge = "REQUEST_TOO_LARGE",
-    /// A health check asked for a service that the node does not have.
+    /// A health check named a service that the node does not provide.
     UnknownService = "UNKNOWN_SERVICE",
     /// The node's disk is too full for the request; the metadata contain the free and the required space.
     DiskSpaceLow = "DISK_SPACE_LOW",

@@ -36,9 +36,9 @@ pub struct VaultSnapshotManifest {
     pub height: u64,
     /// Hash of the block at that height, in hexadecimal.
     pub block_hash: String,
-    /// State root after that block, in hexadecimal.
+    /// State root at `height`, in hexadecimal.
     pub state_root: String,
-    /// Timestamp of that block, Unix nanoseconds.
+    /// Timestamp of the block at `height`, in Unix nanoseconds.
     pub block_time_ns: u64,
     /// Number of lines that are entities.
     pub entities: u64,
@@ -48,7 +48,7 @@ pub struct VaultSnapshotManifest {
     pub bytes: u64,
     /// SHA-256 of the file, in hexadecimal.
     pub sha256: String,
-    /// Name of the node that wrote it.
+    /// Name of the node that wrote the snapshot.
     pub node: String,
 }
 
@@ -136,7 +136,7 @@ impl VaultSnapshotManifest {
     }
 }
 
-/// Length and SHA-256 of what was written.
+/// Running length and SHA-256 of the bytes written.
 #[derive(Clone, Debug, Default)]
 pub struct Measure {
     bytes: u64,
@@ -173,12 +173,12 @@ impl<W> MeasuredWriter<W> {
         &self.out
     }
 
-    /// The underlying writer, without the measure.
+    /// Returns the underlying writer, discarding the length and checksum.
     pub fn into_inner(self) -> W {
         self.out
     }
 
-    /// The measure of everything written so far.
+    /// Length and checksum of the bytes written so far.
     pub fn measure(&self) -> &Measure {
         &self.measure
     }

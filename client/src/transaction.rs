@@ -21,7 +21,7 @@ pub struct WriteAck {
     pub tx_id: TxId,
     /// Height of the block that contains the transaction.
     pub height: u64,
-    /// Its sequence number among this client's writes to the vault.
+    /// Sequence number of the write among this client's writes to the vault.
     pub sequence: u64,
     /// The outcome of each operation, in order.
     pub outcomes: Vec<Outcome>,

@@ -72,12 +72,12 @@ impl Transport {
         Ok(Transport { shared: Arc::new(shared), deadline, attempt_max })
     }
 
-    /// The same transport with another deadline for its calls.
+    /// Returns a copy of the transport with a different call deadline.
     pub(crate) fn with_deadline(&self, deadline: Duration) -> Transport {
         Transport { deadline, ..self.clone() }
     }
 
-    /// The same transport for long-running calls: a single attempt may use the whole deadline.
+    /// Returns a copy of the transport for long-running calls: a single attempt may use the whole deadline.
     pub(crate) fn for_long_call(&self) -> Transport {
         Transport { attempt_max: self.deadline, ..self.clone() }
     }

@@ -59,7 +59,7 @@ pub(crate) struct VaultTrust {
     voters: Vec<VoterSet>,
     /// The proved reads of `_system` that establish it.
     pub(crate) steps: Vec<Step>,
-    /// Unix seconds until which it is valid.
+    /// Expiry time of the cache entry, in Unix seconds.
     valid_until: u64,
 }
 

@@ -341,7 +341,7 @@ async fn list_is_read_at_height_of_first_page() {
     assert_eq!(items[2].value, b"3");
 }
 
-/// Omits the second leaf of a page, and what must be its value.
+/// Removes the second leaf of a page and the corresponding value.
 fn omit(page: &mut ListPage) {
     let ListProof::Page(proof) = &mut page.proof else { panic!("not a page") };
     proof.leaves.remove(1);

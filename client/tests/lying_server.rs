@@ -43,12 +43,12 @@ async fn reader(address: &str, state: &Path, trust: &TrustBundle) -> Client {
 }
 
 impl Scene {
-    /// One node signs, and one signature is enough.
+    /// A single-node cluster with a signature threshold of one.
     async fn of_one() -> Scene {
         Scene::new(Cluster::new(), bundle()).await
     }
 
-    /// Three nodes vote, of whom two must sign.
+    /// A three-voter cluster with a signature threshold of two.
     async fn of_three() -> Scene {
         let cluster = Cluster::of(&[1, 2, 3]);
         cluster.system.lock().cosigned_by = vec![(2, 0)];
@@ -75,7 +75,7 @@ impl Scene {
         self.lie_about(is_about_the_vault, change);
     }
 
-    /// The same for the requests selected by `chosen`.
+    /// Forges the responses to the requests selected by `chosen`.
     fn lie_about(
         &self,
         chosen: impl Fn(&v1::VerifiedGetRequest) -> bool + Send + Sync + 'static,
@@ -221,7 +221,7 @@ async fn read_rejects_other_cluster_or_log_epoch() {
     let log =
         "checkpoint belongs to log new.ledger/ns/7/vault/9/0, expected test.ledger/ns/7/vault/9/0";
     scene.assert_refused(log).await;
-    // The same for a log of another epoch, which may have lost blocks.
+    // A log of another epoch, which may have lost blocks, is also rejected.
     *scene.cluster.vault.lock() = vault(Origin { log_epoch: 1, ..mine.clone() });
     scene.assert_refused("log epoch is 1, not 0: history may have been lost").await;
     // Metadata from another cluster is also rejected by a client that has to fetch it.

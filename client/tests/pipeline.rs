@@ -205,7 +205,7 @@ async fn concurrent_writes_switch_to_shared_stream() {
         let Some(v1::operation::Op::SetEntity(set)) = &request.operations[0].op else { panic!() };
         Ok(written(set.key.parse().unwrap()))
     });
-    // Requests are answered once all writes have started.
+    // Delay the responses until all writes have started.
     *node.writes.delay.lock() = Duration::from_millis(300);
     let mut config = config(&[&address]);
     config.stream_writes_from = 8;

@@ -26,7 +26,7 @@ const STRIDE: usize = 31;
 /// The verifier's output lines for a file; `None` if it is rejected.
 type FileReport = Option<Vec<String>>;
 
-/// The results of the SDK.
+/// Verifies a saved proof with the Rust SDK and returns the result.
 fn rust_outcome(bytes: &[u8], bundle: &TrustBundle) -> FileReport {
     let checked: Result<_, SavedProofError> =
         SavedProof::decode(bytes).and_then(|proof| proof.verify(bundle, TimeRule::Any));
@@ -137,7 +137,7 @@ pub(crate) async fn honest_files(address: &str, state: &Path, keys: &[StateKey])
     proofs.iter().map(SavedProof::encode).collect()
 }
 
-/// Valid proofs about `_system` of keys and prefixes that no client would ask for. All are absent or empty.
+/// Valid proofs about `_system` for keys and prefixes that no client would request. All are absent or empty.
 pub(crate) fn crafted_files(cluster: &Cluster) -> Vec<Vec<u8>> {
     let queries: [&[u8]; 12] = [
         b"\x01a\0b",

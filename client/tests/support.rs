@@ -105,7 +105,7 @@ pub struct Node {
     pub lists: Calls<v1::VerifiedListRequest, v1::VerifiedListResponse>,
     /// Writes that arrived on streams. `None` sends no response; an error ends the stream.
     pub streamed: Arc<Calls<v1::WriteStreamRequest, Option<v1::WriteStreamResponse>>>,
-    /// Messages of imports, answered in the same manner.
+    /// Recorded import messages and their scripted responses.
     pub imports: Arc<Calls<v1::ImportBulkRequest, Option<v1::ImportBulkResponse>>>,
     pub exports: Calls<v1::ExportBulkRequest, Vec<Result<v1::ExportBulkResponse, Status>>>,
     /// Streams of writes opened so far.

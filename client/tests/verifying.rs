@@ -46,7 +46,7 @@ async fn verified_get_accepts_honest_response_and_stores_checkpoint() {
     assert_eq!(known(state.path(), VAULT).size, 2);
     assert_eq!(known(state.path(), VaultRef::SYSTEM).size, 2);
     cluster.vault.lock().commit(&[(StateKey::entity("config"), b"new".to_vec())]);
-    // Another process: it knows what the first one stored.
+    // A second client loads the checkpoint that the first one stored.
     let reader = client(&address, state.path()).await;
     let answer = reader.verified_get(VAULT, &keys()[..1], VerifiedOptions::default()).await;
     assert_eq!(answer.unwrap().into_single_value().unwrap(), b"new");

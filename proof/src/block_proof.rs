@@ -24,7 +24,7 @@ const MAGIC: [u8; 16] = *b"known-checkpt/v1";
 pub struct BlockProof {
     /// Bytes of the signed checkpoint.
     pub note: Vec<u8>,
-    /// The header.
+    /// Header of the proved block.
     pub header: BlockHeader,
     /// The header's inclusion path: index = height, size = the checkpoint's.
     pub header_path: Vec<Digest>,
@@ -35,9 +35,9 @@ pub struct BlockProof {
 /// A consistency path and its starting size.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsistencyProof {
-    /// The size that the client sent.
+    /// Log size that the client sent as already known.
     pub from_size: u64,
-    /// The path from there to the checkpoint's size.
+    /// Consistency path from `from_size` to the checkpoint's size.
     pub path: Vec<Digest>,
 }
 
@@ -67,14 +67,14 @@ pub enum ReadHeight {
     Height(u64),
 }
 
-/// A verified header, and what was learned from its proof.
+/// A verified block header, with the checkpoint and signatures that prove it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedBlock {
-    /// The header.
+    /// The verified block header.
     pub header: BlockHeader,
     /// The checkpoint, which must be stored before anything else is returned.
     pub checkpoint: VerifiedCheckpoint,
-    /// How many keys signed it, and the age of the signatures.
+    /// Number and age of the checkpoint's valid cosignatures.
     pub counted: SignatureCount,
 }
 
@@ -220,7 +220,7 @@ pub struct CheckpointProof {
 pub struct CheckpointVerification {
     /// The checkpoint, which must be stored before anything else is returned.
     pub checkpoint: VerifiedCheckpoint,
-    /// How many keys signed it, and the age of the signatures.
+    /// Number and age of the checkpoint's valid cosignatures.
     pub counted: SignatureCount,
 }
 
@@ -241,18 +241,18 @@ impl CheckpointProof {
 /// A verified checkpoint with the signed checkpoint that proves it, kept as evidence in case of a fork.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedCheckpoint {
-    /// The log.
+    /// Origin that identifies the log.
     pub origin: Origin,
-    /// Number of blocks in it.
+    /// Number of blocks in the log.
     pub size: u64,
-    /// Its root.
+    /// Merkle root of the log.
     pub root: Digest,
     /// The bytes of the signed checkpoint.
     pub note: Vec<u8>,
 }
 
 impl VerifiedCheckpoint {
-    /// The bytes to store.
+    /// Encodes the checkpoint for storage.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes);
@@ -264,7 +264,7 @@ impl VerifiedCheckpoint {
         bytes
     }
 
-    /// Reads what [`VerifiedCheckpoint::encode`] writes.
+    /// Decodes the output of [`VerifiedCheckpoint::encode`].
     pub fn decode(bytes: &[u8]) -> Result<VerifiedCheckpoint, DecodeError> {
         Reader::whole(bytes, |reader| {
             reader.magic(MAGIC, "checkpoint magic", "is not known-checkpt/v1")?;

@@ -16,7 +16,7 @@ use crate::hash;
 pub struct Origin {
     /// The cluster's domain.
     pub domain: String,
-    /// The vault.
+    /// Vault that the log belongs to.
     pub vault: VaultRef,
     /// The log's epoch; a new one begins when a recovery may have lost blocks.
     pub log_epoch: u64,
@@ -25,7 +25,7 @@ pub struct Origin {
 /// The state of a log at one size.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checkpoint {
-    /// The log.
+    /// Origin that identifies the log.
     pub origin: Origin,
     /// Number of blocks, including genesis.
     pub size: u64,

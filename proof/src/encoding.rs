@@ -54,7 +54,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Starts at the first of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes }
     }
@@ -96,12 +96,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Bytes not read yet.
+    /// Number of unread bytes.
     pub fn remaining(&self) -> usize {
         self.rest.len()
     }
 
-    /// The next `len` bytes.
+    /// Reads the next `len` bytes.
     pub fn take(&mut self, field: &'static str, len: usize) -> Result<&'a [u8], DecodeError> {
         let (taken, rest) =
             self.rest.split_at_checked(len).ok_or(DecodeError::Truncated { field })?;
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// The next `N` bytes.
+    /// Reads the next `N` bytes.
     pub fn array<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], DecodeError> {
         let (taken, rest) =
             self.rest.split_first_chunk().ok_or(DecodeError::Truncated { field })?;
@@ -117,32 +117,32 @@ impl<'a> Reader<'a> {
         Ok(*taken)
     }
 
-    /// One byte.
+    /// Reads one byte.
     pub fn u8(&mut self, field: &'static str) -> Result<u8, DecodeError> {
         Ok(self.array::<1>(field)?[0])
     }
 
-    /// A 16-bit integer.
+    /// Reads a 16-bit integer.
     pub fn u16(&mut self, field: &'static str) -> Result<u16, DecodeError> {
         Ok(u16::from_be_bytes(self.array(field)?))
     }
 
-    /// A 32-bit integer.
+    /// Reads a 32-bit integer.
     pub fn u32(&mut self, field: &'static str) -> Result<u32, DecodeError> {
         Ok(u32::from_be_bytes(self.array(field)?))
     }
 
-    /// A 64-bit integer.
+    /// Reads a 64-bit integer.
     pub fn u64(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         Ok(u64::from_be_bytes(self.array(field)?))
     }
 
-    /// A digest.
+    /// Reads a digest.
     pub fn digest(&mut self, field: &'static str) -> Result<Digest, DecodeError> {
         Ok(Digest(self.array(field)?))
     }
 
-    /// A byte that is 0 or 1.
+    /// Reads a boolean: one byte, 0 or 1.
     pub fn flag(&mut self, field: &'static str) -> Result<bool, DecodeError> {
         match self.u8(field)? {
             0 => Ok(false),
@@ -151,13 +151,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Bytes after a 16-bit length of at most `max`.
+    /// Reads at most `max` bytes with a 16-bit length prefix.
     pub fn bytes_u16(&mut self, field: &'static str, max: usize) -> Result<&'a [u8], DecodeError> {
         let len = usize::from(self.u16(field)?);
         self.counted(field, len, max)
     }
 
-    /// Bytes after a 32-bit length of at most `max`.
+    /// Reads at most `max` bytes with a 32-bit length prefix.
     pub fn bytes_u32(&mut self, field: &'static str, max: usize) -> Result<&'a [u8], DecodeError> {
         let len = self.u32(field)? as usize;
         self.counted(field, len, max)
@@ -220,7 +220,7 @@ impl<'a> Reader<'a> {
         Ok(items)
     }
 
-    /// Digests after a 16-bit count of at most `max`.
+    /// Reads at most `max` digests with a 16-bit count prefix.
     pub fn digests_u16(
         &mut self,
         field: &'static str,
@@ -258,59 +258,59 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// Appends to the content of `out`.
+    /// Creates a writer that appends to `out`.
     pub fn new(out: &'a mut Vec<u8>) -> Writer<'a> {
         Writer { out }
     }
 
-    /// One byte.
+    /// Writes one byte.
     pub fn u8(&mut self, value: u8) {
         self.out.push(value);
     }
 
-    /// A 16-bit integer.
+    /// Writes a 16-bit integer.
     pub fn u16(&mut self, value: u16) {
         self.out.extend_from_slice(&value.to_be_bytes());
     }
 
-    /// A 32-bit integer.
+    /// Writes a 32-bit integer.
     pub fn u32(&mut self, value: u32) {
         self.out.extend_from_slice(&value.to_be_bytes());
     }
 
-    /// A 64-bit integer.
+    /// Writes a 64-bit integer.
     pub fn u64(&mut self, value: u64) {
         self.out.extend_from_slice(&value.to_be_bytes());
     }
 
-    /// A byte that is 0 or 1.
+    /// Writes a boolean: one byte, 0 or 1.
     pub fn flag(&mut self, value: bool) {
         self.u8(value.into());
     }
 
-    /// A digest.
+    /// Writes a digest.
     pub fn digest(&mut self, value: &Digest) {
         self.out.extend_from_slice(&value.0);
     }
 
-    /// Bytes without a length.
+    /// Writes bytes without a length prefix.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Bytes after a 16-bit length.
+    /// Writes bytes with a 16-bit length prefix.
     pub fn bytes_u16(&mut self, bytes: &[u8]) {
         self.u16(u16::try_from(bytes.len()).expect("checked against a limit below 64 KiB"));
         self.raw(bytes);
     }
 
-    /// Bytes after a 32-bit length.
+    /// Writes bytes with a 32-bit length prefix.
     pub fn bytes_u32(&mut self, bytes: &[u8]) {
         self.u32(u32::try_from(bytes.len()).expect("checked against a limit below 4 GiB"));
         self.raw(bytes);
     }
 
-    /// Digests after a 16-bit count.
+    /// Writes digests with a 16-bit count prefix.
     pub fn digests_u16(&mut self, digests: &[Digest]) {
         self.u16(u16::try_from(digests.len()).expect("paths have fewer than 65,536 hashes"));
         for digest in digests {

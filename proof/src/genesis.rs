@@ -26,7 +26,7 @@ const FOUNDER_BYTES_MIN: usize = 2 + 1 + 16 + 32 + 2 + 1 + 2;
 pub struct Founder {
     /// Configured node name.
     pub name: String,
-    /// ID of its data directory.
+    /// ID of the member's data directory.
     pub store: StoreId,
     /// Ed25519 public key.
     pub public_key: [u8; 32],
@@ -119,7 +119,7 @@ impl GenesisPromise {
         self.founders.iter().enumerate().map(number)
     }
 
-    /// The canonical bytes.
+    /// Returns the canonical encoding of the genesis record.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut out = Writer::new(&mut bytes);
@@ -139,7 +139,7 @@ impl GenesisPromise {
         bytes
     }
 
-    /// Reads exactly what [`GenesisPromise::encode`] writes.
+    /// Decodes the output of [`GenesisPromise::encode`], rejecting trailing bytes.
     pub fn decode(bytes: &[u8]) -> Result<GenesisPromise, DecodeError> {
         let mut reader = Reader::versioned(bytes, VERSION, "genesis version")?;
         let cluster = ClusterId(reader.array("cluster id")?);

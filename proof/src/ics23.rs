@@ -23,7 +23,7 @@ const BRANCH_PREFIX_LEN: u64 = 3;
 pub struct Existence {
     /// The state key.
     pub key: Vec<u8>,
-    /// Its record, in canonical bytes.
+    /// Canonical encoding of the key's record.
     pub value: [u8; RECORD_LEN],
     /// The path from the leaf up to the root.
     pub path: Vec<Step>,

@@ -17,11 +17,11 @@ const ORIGIN_BYTES_MAX: usize = 256;
 /// The largest log that a signer has signed under one origin.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LastSignState {
-    /// The log.
+    /// Origin that identifies the log.
     pub origin: Origin,
-    /// Blocks in it.
+    /// Number of blocks in the last signed checkpoint.
     pub size: u64,
-    /// Its root.
+    /// Log root of the last signed checkpoint.
     pub root: Digest,
 }
 
@@ -67,7 +67,7 @@ impl LastSignState {
         LastSignState { origin, size, root }
     }
 
-    /// The bytes to store.
+    /// Encodes the record for storage.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes);
@@ -78,7 +78,7 @@ impl LastSignState {
         bytes
     }
 
-    /// Reads what [`LastSignState::encode`] writes.
+    /// Decodes the output of [`LastSignState::encode`].
     pub fn decode(bytes: &[u8]) -> Result<LastSignState, DecodeError> {
         let mut reader = Reader::versioned(bytes, VERSION, "signer record version")?;
         let origin = read_origin(&mut reader)?;

@@ -31,7 +31,7 @@ const TIME_LEN: usize = 8;
 pub struct SignedNote {
     /// The signed text, including the final newline.
     pub text: String,
-    /// The signature lines below it.
+    /// The signature lines that follow the text.
     pub signatures: Vec<NoteSignature>,
 }
 
@@ -49,9 +49,9 @@ pub struct NoteSignature {
 /// A known key, whose signatures are checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KnownSigner {
-    /// Its cosigner name, `<domain>/node/<node>`.
+    /// Cosigner name, `<domain>/node/<node>`.
     pub name: String,
-    /// Its Ed25519 public key.
+    /// The signer's Ed25519 public key.
     pub public_key: [u8; 32],
 }
 
@@ -79,7 +79,7 @@ impl KnownSigner {
 /// A valid cosignature of a known key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cosignature {
-    /// The key.
+    /// The cosigner's Ed25519 public key.
     pub public_key: [u8; 32],
     /// Signing time in Unix seconds.
     pub time: u64,
@@ -101,7 +101,7 @@ pub enum NoteError {
     TooManySignatures,
     #[error("signature line {line} is malformed")]
     Line {
-        /// Its line number, from 1.
+        /// Number of the offending line, from 1.
         line: usize,
     },
     #[error("invalid signature from known key {name}")]

@@ -10,7 +10,7 @@ use ledger_types::StateKey;
 
 use crate::display::{self, quoted};
 
-/// The query that a verified result answers. `Display` gives a human-readable form that is safe to print.
+/// The query behind a verified result. `Display` gives a human-readable form that is safe to print.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Query {
     /// The presence and value of these keys. Without keys, the block header alone.
@@ -19,9 +19,9 @@ pub enum Query {
     List(Vec<u8>),
     /// One transaction.
     Transaction {
-        /// The height of its block.
+        /// Height of the transaction's block.
         height: u64,
-        /// Its index in the block, from 0.
+        /// Index of the transaction in its block, from 0.
         index: u32,
     },
 }

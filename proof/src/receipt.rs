@@ -19,17 +19,17 @@ const TRANSACTION_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// A transaction with its proof up to a signed checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Receipt {
-    /// The block that contains it.
+    /// Proof of the block that contains the transaction.
     pub block: BlockProof,
-    /// Its canonical bytes.
+    /// Canonical encoding of the transaction.
     pub transaction: Vec<u8>,
-    /// Its index in the block.
+    /// Index of the transaction in the block.
     pub index: u32,
-    /// Its inclusion path; the size is the header's `tx_count`.
+    /// Inclusion path of the transaction; the tree size is the header's `tx_count`.
     pub path: Vec<Digest>,
 }
 
-/// Which transaction of a block.
+/// Selects one transaction of a block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TransactionChoice {
     /// By transaction ID, as returned in the write response.
@@ -41,11 +41,11 @@ pub enum TransactionChoice {
 /// The requested transaction, from the client's own state.
 #[derive(Clone, Copy, Debug)]
 pub struct ReceiptRequest<'a> {
-    /// The vault's log.
+    /// Origin of the vault's log.
     pub origin: &'a Origin,
     /// The block height from the write response.
     pub height: u64,
-    /// The transaction.
+    /// Selects the transaction within the block.
     pub transaction: TransactionChoice,
 }
 

@@ -28,7 +28,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// The canonical bytes.
+    /// Returns the canonical encoding of the record.
     pub fn encode(&self) -> [u8; RECORD_LEN] {
         let mut bytes = [0; RECORD_LEN];
         bytes[0] = VERSION;
@@ -70,7 +70,7 @@ impl Record {
 /// The value of a vault's descriptor, which binds a state root to its vault and log epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Descriptor {
-    /// The vault.
+    /// Vault that the descriptor identifies.
     pub vault: VaultRef,
     /// The epoch in the origin of the vault's current log.
     pub log_epoch: u64,
@@ -81,7 +81,7 @@ pub struct Descriptor {
 }
 
 impl Descriptor {
-    /// The canonical bytes.
+    /// Returns the canonical encoding of the descriptor.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(65);
         let mut writer = Writer::new(&mut bytes);
@@ -93,7 +93,7 @@ impl Descriptor {
         bytes
     }
 
-    /// Reads what [`Descriptor::encode`] writes.
+    /// Decodes the output of [`Descriptor::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Descriptor, DecodeError> {
         let mut reader = Reader::versioned(bytes, VERSION, "descriptor version")?;
         let descriptor = Descriptor {

@@ -67,7 +67,7 @@ impl Findings {
 }
 
 impl Replay {
-    /// Starts before the first block of a vault.
+    /// Creates a replay positioned before the vault's first block.
     pub fn new(vault: VaultRef) -> Replay {
         Replay {
             vault,

@@ -20,7 +20,7 @@ const TRANSACTION_BYTES_MIN: usize = 4 + 44;
 /// A header, and the transactions that it commits to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SavedBlock {
-    /// The header.
+    /// Block header.
     pub header: BlockHeader,
     /// The transactions in order; none in block 0, at least one in any other.
     pub transactions: Vec<Transaction>,

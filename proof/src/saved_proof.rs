@@ -84,7 +84,7 @@ pub struct ReceiptStep {
 /// A list: the request and all pages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListStep {
-    /// The vault.
+    /// Vault that was listed.
     pub vault: VaultRef,
     /// The requested height; `None` for the newest state.
     pub at_height: Option<u64>,
@@ -96,7 +96,7 @@ pub struct ListStep {
     pub pages: Vec<ListPage>,
 }
 
-/// What a file proves.
+/// The request and response that a saved proof file proves.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Subject {
     /// Keys in the newest state. The last step of a v1 file.
@@ -142,7 +142,7 @@ pub struct VerifiedValues {
 /// A transaction of a block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedTransaction {
-    /// The vault.
+    /// Vault that contains the transaction.
     pub vault: VaultRef,
     /// The transaction's index in its block, from 0.
     pub index: u32,
@@ -153,7 +153,7 @@ pub struct VerifiedTransaction {
 /// All items of a list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedItems {
-    /// The vault.
+    /// Vault that was listed.
     pub vault: VaultRef,
     /// The requested height; `None` for the newest state.
     pub at_height: Option<u64>,
@@ -166,29 +166,29 @@ pub struct VerifiedItems {
 }
 
 impl VerifiedValues {
-    /// The query that these values answer.
+    /// The query whose result is these values.
     pub fn query(&self) -> Query {
         Query::Keys(self.keys.clone())
     }
 }
 
 impl VerifiedTransaction {
-    /// The query that this transaction answers.
+    /// The query whose result is this transaction.
     pub fn query(&self) -> Query {
         Query::Transaction { height: self.proved.block.header.height, index: self.index }
     }
 }
 
 impl VerifiedItems {
-    /// The query that these items answer.
+    /// The query whose result is these items.
     pub fn query(&self) -> Query {
         Query::List(self.prefix.clone())
     }
 }
 
 impl VerifiedProof {
-    /// The query that the proof answers. The file determines it, so the caller must compare it with the intended query
-    /// or display it with the result.
+    /// The query whose result was proved. The file determines the query, so the caller must compare it with the
+    /// intended one or display it with the result.
     pub fn query(&self) -> Query {
         match self {
             VerifiedProof::Values(values) => values.query(),
@@ -259,7 +259,7 @@ impl SavedProof {
         self.subject.check(&origin, &Trust { bundle, voters: &voters, times, memory: None })
     }
 
-    /// The file's bytes.
+    /// Encodes the proof as a file.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes);

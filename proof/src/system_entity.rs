@@ -107,7 +107,7 @@ pub trait SystemEntity: Sized {
     /// Reads the fields after the version.
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
 
-    /// The value's bytes.
+    /// Returns the canonical encoding of the entity.
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes);
@@ -172,13 +172,13 @@ coded_enum!(
 coded_enum!(
     /// The lifecycle state of a vault.
     VaultState, "vault state", {
-        /// Its genesis block is being created.
+        /// The vault's genesis block is being created.
         Creating = 1,
         /// The vault is in use.
         Active = 2,
-        /// Its data is being removed.
+        /// The vault's data is being removed.
         Deleting = 3,
-        /// It is deleted; the ID is never used again.
+        /// The vault is deleted; its ID is never reused.
         Deleted = 4,
     }
 );
@@ -188,9 +188,9 @@ coded_enum!(
     NamespaceState, "namespace state", {
         /// The namespace is in use.
         Active = 1,
-        /// Its vaults are being removed.
+        /// The namespace's vaults are being removed.
         Deleting = 2,
-        /// It is deleted; the ID is never used again.
+        /// The namespace is deleted; its ID is never reused.
         Deleted = 3,
     }
 );
@@ -198,14 +198,14 @@ coded_enum!(
 coded_enum!(
     /// Which blocks of a vault keep their bodies.
     RetentionMode, "retention mode", {
-        /// All blocks.
+        /// Keeps the bodies of all blocks.
         KeepAll = 1,
-        /// The last `retention_blocks` blocks.
+        /// Keeps the bodies of the last `retention_blocks` blocks.
         KeepBlocks = 2,
     }
 );
 
-/// The cluster.
+/// Cluster-wide metadata in `_system`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterEntity {
     /// Cluster ID, generated at bootstrap.
@@ -234,22 +234,22 @@ impl SystemEntity for ClusterEntity {
     }
 }
 
-/// A node.
+/// A node's metadata in `_system`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeEntity {
     /// Node ID.
     pub id: NodeId,
     /// Node name, the last part of its signer name.
     pub name: String,
-    /// The store it registered with.
+    /// ID of the store that the node registered with.
     pub store_id: StoreId,
-    /// Its address for peers and clients, host and port.
+    /// The node's address for peers and clients, `host:port`.
     pub address: String,
-    /// Its Ed25519 public key.
+    /// The node's Ed25519 public key.
     pub public_key: [u8; 32],
-    /// Its membership state.
+    /// The node's membership state.
     pub state: NodeState,
-    /// Its failure zone; may be empty.
+    /// The node's failure zone; may be empty.
     pub zone: String,
 }
 
@@ -288,10 +288,10 @@ pub struct ShardReplica {
     pub role: ReplicaRole,
     /// During a membership change: it votes in the outgoing set.
     pub in_old_set: bool,
-    /// It votes in the current set, or in the incoming one.
+    /// True if the replica is in the current voter set or, during a membership change, in the incoming one.
     pub in_new_set: bool,
-    /// It was added after the shard was created: it starts empty and needs a snapshot. Does not affect whose signatures
-    /// count.
+    /// True if the replica was added after the shard was created: it starts empty and needs a snapshot. Does not affect
+    /// whose signatures count.
     pub is_added: bool,
 }
 
@@ -327,11 +327,11 @@ impl ShardReplica {
 /// A shard: the replicas of one Raft group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardEntity {
-    /// The shard.
+    /// Shard ID.
     pub id: ShardId,
     /// Incremented with each change of this entity.
     pub epoch: u64,
-    /// Its replicas, by ascending replica ID.
+    /// The shard's replicas, by ascending replica ID.
     pub replicas: Vec<ShardReplica>,
 }
 
@@ -425,9 +425,9 @@ pub struct TombstoneEntity {
     pub shard: ShardId,
     pub replica_id: ReplicaId,
     pub node: NodeId,
-    /// That node's store.
+    /// Store ID of the node that hosted the replica.
     pub store_id: StoreId,
-    /// When it was removed, Unix nanoseconds.
+    /// When the replica was removed, in Unix nanoseconds.
     pub removed_at_ns: u64,
 }
 
@@ -441,7 +441,7 @@ impl SystemEntity for TombstoneEntity {
 /// kept until every vault of the shard has its new log epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecoveryEntity {
-    /// The shard.
+    /// ID of the recovered shard.
     pub shard: ShardId,
     /// The surviving replica.
     pub replica_id: ReplicaId,
@@ -457,7 +457,7 @@ impl SystemEntity for RecoveryEntity {
     crate::fields!(shard, replica_id, epoch, log_epoch);
 }
 
-/// A vault.
+/// A vault's metadata in `_system`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct VaultEntity {
@@ -465,10 +465,10 @@ pub struct VaultEntity {
     pub shard: ShardId,
     /// Incremented whenever the vault moves to another shard.
     pub owner_epoch: OwnerEpoch,
-    /// The epoch in its log's origin.
+    /// Epoch in the origin of the vault's log.
     pub log_epoch: u64,
     pub state: VaultState,
-    /// When it was created, Unix nanoseconds.
+    /// Creation time of the vault, in Unix nanoseconds.
     pub created_at_ns: u64,
     /// Which block bodies are kept.
     pub retention: RetentionMode,
@@ -508,16 +508,16 @@ impl SystemEntity for VaultEntity {
     }
 }
 
-/// A namespace.
+/// A namespace's metadata in `_system`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct NamespaceEntity {
     pub id: NamespaceId,
     pub name: String,
     pub state: NamespaceState,
-    /// When it was created, Unix nanoseconds.
+    /// Creation time of the namespace, in Unix nanoseconds.
     pub created_at_ns: u64,
-    /// Incremented with each change of its settings.
+    /// Incremented with each change of the namespace's settings.
     pub config_version: u64,
 }
 

@@ -25,11 +25,11 @@ const PATH_BYTES_MAX: usize = 160;
 /// is the log's origin without the domain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogPath {
-    /// The vault.
+    /// Vault that the log belongs to.
     pub vault: VaultRef,
     /// The log's epoch.
     pub log_epoch: u64,
-    /// The file.
+    /// The addressed file within the log.
     pub resource: LogResource,
 }
 
@@ -172,17 +172,17 @@ impl Tile {
         self.level
     }
 
-    /// Its index among the tiles of its level.
+    /// Index of the tile within its level.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Number of hashes in it, 1 to 256.
+    /// Number of hashes in the tile, 1 to 256.
     pub fn width(&self) -> u16 {
         self.width
     }
 
-    /// True if it is complete.
+    /// True if the tile has all 256 hashes.
     pub fn is_full(&self) -> bool {
         self.width == TILE_WIDTH
     }
@@ -192,7 +192,7 @@ impl Tile {
         self.nodes().is_some_and(|(level, range)| range.end <= size >> level)
     }
 
-    /// Its hashes: 32 bytes each, in order. `size` is the size of the log.
+    /// Returns the tile's hashes: 32 bytes each, in order. `size` is the size of the log.
     pub fn hashes(&self, size: u64, nodes: &dyn LogNodes) -> Result<Vec<u8>, TileError> {
         let (level, range) = self.nodes_in(size)?;
         let mut bytes = Vec::with_capacity(usize::from(self.width) * 32);

@@ -31,19 +31,19 @@ const CONDITION_VALUE: u8 = 4;
 /// A committed transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transaction {
-    /// Its ID, chosen by the node that received the request.
+    /// Transaction ID, chosen by the node that received the request.
     pub tx_id: TxId,
     /// The client that sent it; `_system` for internal transactions.
     pub client: String,
     /// How retries are deduplicated.
     pub dedup: Dedup,
-    /// Its sequence number among the client's writes; 0 without deduplication.
+    /// Sequence number of the transaction among the client's writes; 0 without deduplication.
     pub assigned_sequence: u64,
     /// On whose behalf it was sent, for audits; may be empty.
     pub actor: String,
-    /// Time of its log entry, Unix nanoseconds.
+    /// Timestamp of the transaction's log entry, in Unix nanoseconds.
     pub timestamp_ns: u64,
-    /// Its operations, in order.
+    /// The transaction's operations, in order.
     pub operations: Vec<AppliedOperation>,
 }
 
@@ -62,20 +62,20 @@ pub enum AppliedOperation {
 pub struct Recovery {
     /// The operator who requested the recovery.
     pub who: String,
-    /// The reason given for it.
+    /// The operator's reason for the recovery.
     pub why: String,
-    /// Log epoch of the vault after it.
+    /// Log epoch of the vault after the recovery.
     pub log_epoch: u64,
-    /// Last block that survived.
+    /// Height of the last surviving block.
     pub from_height: u64,
-    /// Hash of that block.
+    /// Hash of the last surviving block.
     pub from_hash: Digest,
     /// Hash of the last known checkpoint's text without signatures, or zero.
     pub old_note: Digest,
 }
 
 impl Transaction {
-    /// The canonical bytes.
+    /// Returns the canonical encoding of the transaction.
     pub fn encode(&self) -> Vec<u8> {
         // Enough for a typical single write, which would otherwise reallocate six times.
         let mut bytes = Vec::with_capacity(512);

@@ -88,7 +88,7 @@ impl TreeAnchor {
         }
     }
 
-    /// The bytes to store.
+    /// Encodes the anchor for storage.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(74);
         let mut writer = Writer::new(&mut bytes);
@@ -105,7 +105,7 @@ impl TreeAnchor {
         bytes
     }
 
-    /// Reads what [`TreeAnchor::encode`] writes.
+    /// Decodes the output of [`TreeAnchor::encode`].
     pub fn decode(bytes: &[u8]) -> Result<TreeAnchor, DecodeError> {
         let mut reader = Reader::versioned(bytes, ANCHOR_VERSION, "anchor version")?;
         let height = reader.u64("anchor height")?;

@@ -26,9 +26,9 @@ const THRESHOLD_FIXED: u8 = 2;
 /// How many voters of a set must have cosigned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Threshold {
-    /// More than half.
+    /// More than half of the voters.
     Majority,
-    /// This number, whatever the size of the set.
+    /// A fixed number of voters, regardless of the size of the set.
     Fixed(u16),
 }
 
@@ -50,9 +50,9 @@ pub struct TrustBundle {
     pub domain: String,
     /// Sequence number. Each bundle is signed by the voters of its predecessor.
     pub sequence: u64,
-    /// When it was created, Unix seconds.
+    /// Creation time of the bundle, in Unix seconds.
     pub issued_at: u64,
-    /// When it expires, Unix seconds.
+    /// Expiry time of the bundle, in Unix seconds.
     pub expires_at: u64,
     /// The epoch in the origin of `_system`'s log.
     pub system_log_epoch: u64,
@@ -87,7 +87,8 @@ pub struct VoterSet {
 /// The validity window for cosignature timestamps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TimeRule {
-    /// Those in the bundle's window around this time, Unix seconds; the bundle itself must not have expired.
+    /// Accepts cosignatures within the bundle's window around this time (Unix seconds); the bundle itself must not have
+    /// expired.
     Now(u64),
     /// Any time. Used for links between bundles, where only the last bundle must be current.
     Any,
@@ -107,9 +108,9 @@ pub struct SignatureCount {
 /// included.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct IgnoredSignatures {
-    /// Lines that match no key of the set.
+    /// Number of signature lines that match no key of the voter set.
     pub of_unknown_keys: usize,
-    /// Valid lines of a key that was already counted.
+    /// Number of valid signature lines of a key that was already counted.
     pub repeated: usize,
     /// Valid lines of keys of the set that exceed the bundle's maximum age.
     pub too_old: usize,
@@ -141,7 +142,7 @@ impl fmt::Display for IgnoredSignatures {
 pub enum CountError {
     #[error("the trust bundle expired at Unix time {expires_at}; the current time is {now}")]
     BundleExpired {
-        /// When it expired, Unix seconds.
+        /// Expiry time of the bundle, in Unix seconds.
         expires_at: u64,
         /// The caller's time, Unix seconds.
         now: u64,
@@ -196,7 +197,7 @@ impl TrustBundle {
         self.count_remembered(note, sets, times, None)
     }
 
-    /// The same with a cache of already checked signatures.
+    /// Counts cosignatures, using a cache of already verified signatures.
     pub(crate) fn count_remembered(
         &self,
         note: &SignedNote,
@@ -285,7 +286,7 @@ impl TrustBundle {
         bytes
     }
 
-    /// Reads what [`TrustBundle::encode`] writes. Voters must be ascending and have distinct keys.
+    /// Decodes the output of [`TrustBundle::encode`]. Voters must be ascending and have distinct keys.
     pub fn decode(bytes: &[u8]) -> Result<TrustBundle, DecodeError> {
         let mut reader = Reader::new(bytes);
         reader.magic(MAGIC, "bundle magic", "is not trust-bundle/v1")?;

@@ -25,7 +25,7 @@ const ITEM_BYTES_MIN: usize = 4;
 /// A page of a list with the values of its items.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListPage {
-    /// The proof of its leaves.
+    /// Merkle proof of the page's leaves.
     pub proof: ListProof,
     /// One value for each leaf except the repeated last leaf of the previous page, in order; empty for a relationship.
     pub values: Vec<Vec<u8>>,
@@ -43,7 +43,7 @@ pub struct VerifiedList {
 /// The requested list, from the client's own state.
 #[derive(Clone, Copy, Debug)]
 pub struct ListReadRequest<'a> {
-    /// The vault's log.
+    /// Origin of the vault's log.
     pub origin: &'a Origin,
     /// The requested block.
     pub at: ReadHeight,
@@ -86,7 +86,7 @@ impl VerifiedList {
         Ok((progress, items))
     }
 
-    /// The canonical bytes.
+    /// Returns the canonical encoding of the response.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut writer = Writer::new(&mut bytes);

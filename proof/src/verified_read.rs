@@ -45,7 +45,7 @@ pub struct ReadRequest<'a> {
     pub origin: &'a Origin,
     /// The requested block.
     pub at: ReadHeight,
-    /// The keys.
+    /// The requested state keys.
     pub keys: &'a [StateKey],
 }
 

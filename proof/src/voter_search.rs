@@ -16,13 +16,13 @@ use crate::verified_read::VerifiedValue;
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub enum VoterSearch {
-    /// The vault's entity names its shard.
+    /// Reading the vault's entity, which names its shard.
     Vault(VaultRef),
-    /// The shard's entity names the voting nodes.
+    /// Reading the shard's entity, which names the voting nodes.
     Shard { log_epoch: u64, shard: ShardId },
-    /// The node entities contain the public keys.
+    /// Reading the node entities, which contain the public keys.
     Nodes { log_epoch: u64, shard: Box<ShardEntity> },
-    /// Nothing more to read.
+    /// The search is complete.
     Found {
         log_epoch: u64,
         /// The voter sets whose signatures are trusted.

@@ -199,7 +199,7 @@ fn logs_and_transaction_trees_agree_with_tlog_tiles() {
         }
         let accepted = inclusion.iter().filter(|(_, ours)| *ours).count();
         assert!(accepted >= LEAVES_MAX * (LEAVES_MAX + 1) / 2, "every honest claim");
-        // It does not support logs without blocks.
+        // The library does not support empty logs.
         for (claim, ours) in consistency.iter().filter(|(claim, _)| claim.old > 0) {
             let ConsistencyClaim { old, new, old_root, root, path } = claim;
             let (path, old_root) = (theirs(path), Hash(old_root.0));

@@ -485,7 +485,7 @@ fn key_proof() {
 /// An undefined first byte. The state tree treats it like any other, in the requested key and in a leaf.
 const UNKNOWN_KIND: &[u8] = b"\x7flater";
 
-/// The vault with such a key in its state.
+/// A vault whose state contains a key of an unknown kind.
 fn vault_with_an_unknown_kind() -> crate::fixture::Vault {
     let mut vault = vault();
     let record = vault.rows.0[StateKey::entity("config").as_bytes()].0;

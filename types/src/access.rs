@@ -163,7 +163,7 @@ impl AccessScope {
     }
 }
 
-/// `cluster`, `3` or `3/7`.
+/// Formats the scope as `cluster`, `3` (a namespace) or `3/7` (a vault).
 impl fmt::Display for AccessScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

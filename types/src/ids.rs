@@ -148,9 +148,9 @@ fn hex_digit(digit: u8) -> Option<u8> {
 /// A vault's full ID: its namespace ID and its vault ID. Sorts in the order of the rows on disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct VaultRef {
-    /// The namespace.
+    /// ID of the namespace that contains the vault.
     pub namespace: NamespaceId,
-    /// The vault inside it.
+    /// Vault ID within the namespace.
     pub vault: VaultId,
 }
 
@@ -166,7 +166,7 @@ impl VaultRef {
         VaultRef { namespace: NamespaceId(namespace), vault: VaultId(vault) }
     }
 
-    /// namespace u64 ‖ vault u64, big-endian.
+    /// Encodes the reference as `namespace u64 ‖ vault u64`, big-endian.
     pub fn to_bytes(self) -> [u8; 16] {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.namespace.0.to_be_bytes());
@@ -174,7 +174,7 @@ impl VaultRef {
         bytes
     }
 
-    /// Reads what [`VaultRef::to_bytes`] wrote from the first 16 bytes; `None` if there are fewer.
+    /// Decodes the output of [`VaultRef::to_bytes`] from the first 16 bytes; `None` if there are fewer.
     pub fn from_prefix(bytes: &[u8]) -> Option<VaultRef> {
         let namespace = u64::from_be_bytes(bytes.get(..8)?.try_into().ok()?);
         let vault = u64::from_be_bytes(bytes.get(8..16)?.try_into().ok()?);

@@ -13,8 +13,8 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     escaped(text, is_hidden, |shown, character| shown.extend(character.escape_default()))
 }
 
-/// The same for JSON, without changing its value. Line breaks between its parts stay: the serializer has already
-/// escaped those inside strings, and non-ASCII characters occur only in strings.
+/// Escapes unprintable characters in JSON without changing its value. Line breaks between tokens are kept: the
+/// serializer has already escaped those inside strings, and non-ASCII characters occur only in strings.
 pub fn printable_json(json: &str) -> Cow<'_, str> {
     let is_hidden = |character| character >= '\u{7f}' && is_hidden(character);
     escaped(json, is_hidden, |shown, character| {

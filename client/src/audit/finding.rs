@@ -123,7 +123,7 @@ impl AuditFinding {
 pub struct Obstacle {
     /// The affected node, if any.
     pub node: Option<String>,
-    /// What failed, and why.
+    /// Why the check could not run.
     pub message: String,
 }
 

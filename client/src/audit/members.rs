@@ -26,9 +26,9 @@ pub struct Member {
 /// A signature line of a signed checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Signer {
-    /// The name on the line.
+    /// Signer name on the signature line.
     pub name: String,
-    /// The member whose key it claims to use, if any.
+    /// The member whose key the signature claims to use, if any.
     pub member: Option<String>,
     /// True if the member's signature is valid, false if it is forged. `None` for a line of an unknown signer.
     pub is_valid: Option<bool>,

@@ -8,7 +8,7 @@ use crate::client::read::Tip;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct ReplicaReport {
-    /// The node.
+    /// Node that hosts the replica.
     pub member: Member,
     /// The replica's newest block at the time of the query.
     pub tip: Option<Tip>,

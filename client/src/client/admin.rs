@@ -18,7 +18,7 @@ use crate::wire::{digest, wire_vault};
 
 const PAGE_ITEMS: u32 = 1_000;
 
-/// A namespace.
+/// A namespace's metadata, as reported by a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Namespace {
@@ -26,25 +26,25 @@ pub struct Namespace {
     pub name: String,
     /// The shard that stores the namespace's own entities.
     pub shard: ShardId,
-    /// Names of the nodes of that shard.
+    /// Names of the nodes that host the namespace's shard.
     pub nodes: Vec<String>,
     pub status: v1::NamespaceStatus,
 }
 
-/// A vault.
+/// A vault's metadata and latest state, as reported by a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Vault {
     /// Namespace ID and vault ID.
     pub vault: VaultRef,
     /// The newest height known to the responding node.
     pub height: u64,
-    /// The state root at that height.
+    /// State root at `height`.
     pub state_root: Digest,
-    /// Names of the nodes of its shard.
+    /// Names of the nodes that host the vault's shard.
     pub nodes: Vec<String>,
-    /// Name of its shard's leader; empty if unknown.
+    /// Name of the leader of the vault's shard; empty if unknown.
     pub leader: String,
-    /// Its lifecycle status.
+    /// Lifecycle status of the vault.
     pub status: v1::VaultStatus,
 }
 
@@ -86,7 +86,7 @@ impl Client {
         Ok(self.transport.call(method::RAISE_FEATURE_LEVEL, None, &request).await?.feature_level)
     }
 
-    /// A namespace by its ID.
+    /// Looks up a namespace by ID.
     pub async fn namespace(&self, id: NamespaceId) -> Result<Namespace, ClientError> {
         let (id, _) = wire_vault(VaultRef { namespace: id, vault: VaultId(0) })?;
         let id = id.expect("wire_vault sets the namespace");
@@ -132,12 +132,12 @@ impl Client {
         deleted_at.ok_or(ClientError::Malformed("deleted_at"))
     }
 
-    /// All namespaces, by ID.
+    /// Lists all namespaces, ordered by ID.
     pub async fn namespaces(&self) -> Result<Vec<Namespace>, ClientError> {
         self.list_namespaces(false).await
     }
 
-    /// All namespaces, including deleted ones, by ID.
+    /// Lists all namespaces, including deleted ones, ordered by ID.
     pub async fn namespaces_with_deleted(&self) -> Result<Vec<Namespace>, ClientError> {
         self.list_namespaces(true).await
     }

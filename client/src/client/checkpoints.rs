@@ -21,7 +21,7 @@ use crate::wire::{digest, wire_vault};
 pub struct FetchedCheckpoint {
     /// The checkpoint, with its signatures.
     pub checkpoint: VerifiedCheckpoint,
-    /// Number of voters that signed it.
+    /// Number of voters that signed the checkpoint.
     pub signers: usize,
     /// Time of the oldest signature, in Unix seconds.
     pub signed_at: u64,

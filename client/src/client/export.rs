@@ -19,7 +19,7 @@ use crate::wire::{wire_consistency, wire_vault};
 /// Options of an export.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExportOptions {
-    /// Exactly this height instead of the newest.
+    /// Block height to export at; `None` for the newest.
     pub at_height: Option<u64>,
     /// Whether to export entities.
     pub entities: bool,
@@ -32,7 +32,7 @@ pub struct ExportOptions {
 }
 
 impl Default for ExportOptions {
-    /// Everything, including all acknowledged writes.
+    /// Exports entities and relationships, including all acknowledged writes.
     fn default() -> ExportOptions {
         ExportOptions {
             at_height: None,
@@ -47,11 +47,11 @@ impl Default for ExportOptions {
 /// A part of an export. Entities come before relationships, each in key order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExportChunk {
-    /// The height, the same in all chunks.
+    /// Block height of the export, the same in all chunks.
     pub height: u64,
-    /// Entities.
+    /// Entities in this chunk.
     pub entities: Vec<Entity>,
-    /// Relationships.
+    /// Relationships in this chunk.
     pub relationships: Vec<v1::Relationship>,
     /// Cursor for resuming the export after this chunk; `None` on the last chunk.
     pub cursor: Option<String>,

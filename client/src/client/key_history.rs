@@ -17,7 +17,7 @@ pub struct KeyVersion {
     pub record: Record,
     /// The value; `None` if it had expired when it was replaced or, for the newest version, has expired by now.
     pub value: Option<Vec<u8>>,
-    /// The height at which it was proved.
+    /// Block height at which this version was proved.
     pub proved_at: u64,
     /// Header of the block that wrote this version; `None` if a node reports that the height was pruned.
     pub header: Option<BlockHeader>,
@@ -43,7 +43,7 @@ pub enum HistoryEnd {
 /// A key's versions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyHistory {
-    /// The key.
+    /// State key that the history belongs to.
     pub key: StateKey,
     /// The block at which the history starts.
     pub block: VerifiedBlock,

@@ -20,7 +20,7 @@ pub struct Entity {
     pub value: Vec<u8>,
     /// Expiry time in Unix seconds; 0 means never.
     pub expires_at: u64,
-    /// Height of the block that last changed it.
+    /// Height of the block that last changed the entity.
     pub version: u64,
 }
 

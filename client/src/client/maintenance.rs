@@ -12,11 +12,11 @@ use crate::wire::{digest, wire_vault};
 /// A file on a node's disk with the content of a vault at one height.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VaultSnapshot {
-    /// The height.
+    /// Block height of the snapshot.
     pub height: u64,
-    /// The state root at that height.
+    /// State root at `height`.
     pub state_root: Digest,
-    /// Name of the node.
+    /// Name of the node that wrote the snapshot.
     pub node: String,
     /// Absolute path of the file on the node. Its [`VaultSnapshotManifest`](crate::VaultSnapshotManifest) is in the
     /// same directory.
@@ -26,11 +26,11 @@ pub struct VaultSnapshot {
 /// The scope in which expired entities are removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RemovalScope {
-    /// In one vault.
+    /// Removes expired entities in one vault.
     Vault(VaultRef),
-    /// In all vaults of a namespace and among its own entities.
+    /// Removes expired entities in all vaults of a namespace and among the namespace's own entities.
     Namespace(NamespaceId),
-    /// In the whole cluster.
+    /// Removes expired entities in the whole cluster.
     Everything,
 }
 

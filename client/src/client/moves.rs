@@ -17,7 +17,7 @@ pub struct VaultMove {
     pub shard: ShardId,
     /// Owner epoch of the first vault.
     pub owner_epoch: u64,
-    /// Duration of the move in milliseconds or, for a dry run, the expected pause.
+    /// Duration of the move in milliseconds or, for a dry run, the expected write pause.
     pub duration_ms: u64,
     /// The reason why the move failed or is blocked; `None` if it completed or, in a dry run, is possible.
     pub obstacle: Option<String>,

@@ -22,7 +22,7 @@ pub struct ReadAnswer {
 /// The values of several entities at one height.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BatchReadValues {
-    /// One for each requested key, in the same order.
+    /// One value per requested key, in request order.
     pub values: Vec<Option<Vec<u8>>>,
     /// The height of the read.
     pub height: u64,
@@ -40,9 +40,9 @@ pub struct Tip {
 /// A block whose decoded fields match its canonical bytes. Nothing else is verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Block {
-    /// The header.
+    /// Block header.
     pub header: BlockHeader,
-    /// The transactions in order.
+    /// The block's transactions, in order.
     pub transactions: Vec<Transaction>,
 }
 

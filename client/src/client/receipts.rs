@@ -28,7 +28,7 @@ pub struct ReceiptProof {
 }
 
 impl ReceiptProof {
-    /// The query that was answered.
+    /// The query that this receipt proves.
     pub fn query(&self) -> Query {
         Query::Transaction { height: self.step.height, index: self.index() }
     }

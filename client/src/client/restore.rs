@@ -15,9 +15,9 @@ const RANGE_BLOCKS: u64 = 1_000;
 /// A block in its canonical (hashed) encoding, unverified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BlockBytes {
-    /// The header.
+    /// Encoded block header.
     pub header: Vec<u8>,
-    /// The transactions in order.
+    /// The block's encoded transactions, in order.
     pub transactions: Vec<Vec<u8>>,
 }
 

@@ -29,7 +29,7 @@ pub struct VerifiedGet {
 }
 
 impl VerifiedGet {
-    /// The query that was answered.
+    /// The query whose result was verified.
     pub fn query(&self) -> Query {
         Query::Keys(self.step.keys.clone())
     }

@@ -33,7 +33,7 @@ pub struct VerifiedPages {
     options: VerifiedOptions,
     /// Whether to keep the encoded pages for a saved proof.
     keeps_pages: bool,
-    /// `None` before the first page.
+    /// Pagination state; `None` before the first page.
     begun: Option<Box<OpenList>>,
 }
 
@@ -48,11 +48,11 @@ struct OpenList {
 /// A complete, verified list.
 #[derive(Debug)]
 pub struct CompleteList {
-    /// The query that was answered.
+    /// The query whose result was verified.
     pub query: Query,
-    /// Its items in key order, without those that have expired.
+    /// Unexpired items of the list, in key order.
     pub items: Vec<VerifiedItem>,
-    /// The block at which it was read.
+    /// The block at which the list was read.
     pub block: VerifiedBlock,
     /// The list with everything needed to verify it offline.
     pub saved_proof: SavedProof,
@@ -190,7 +190,7 @@ impl VerifiedPages {
         Ok(items)
     }
 
-    /// The query that the pages answer together.
+    /// The query whose result the pages make up.
     pub fn query(&self) -> Query {
         Query::List(self.list.prefix())
     }

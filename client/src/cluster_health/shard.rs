@@ -14,13 +14,13 @@ use super::{counted, joined};
 pub struct ShardHealth {
     /// Shard ID.
     pub number: u64,
-    /// Name of its leader, if a node knows one.
+    /// Name of the shard's leader, if any node knows one.
     pub leader: Option<String>,
-    /// Names of its voters.
+    /// Names of the shard's voters.
     pub voters: Vec<String>,
-    /// Number of vaults that it owns.
+    /// Number of vaults that the shard owns.
     pub vaults: u64,
-    /// True if a quorum of its voters is running.
+    /// True if a quorum of the shard's voters is running.
     pub has_majority: bool,
     /// True if it would still have a healthy quorum after losing any one voter.
     pub has_spare: bool,
@@ -33,9 +33,9 @@ pub struct ShardHealth {
 /// The writes that a shard rejects or stalls.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Outage {
-    /// Writes to all of its vaults.
+    /// Writes to all vaults of the shard are affected.
     Shard,
-    /// Writes to this many vaults.
+    /// Writes to this many vaults are affected.
     Vaults(u64),
 }
 
@@ -74,9 +74,9 @@ const REPLICA_FAULTS: [(Condition, &str); 5] = [
 /// All status responses about one shard.
 pub(super) struct ShardView<'a> {
     placement: &'a v1::ShardPlacement,
-    /// By node number.
+    /// The shard's replicas by node ID.
     replicas: BTreeMap<u64, Replica<'a>>,
-    /// Members of the cluster by number.
+    /// Node names by node ID.
     names: &'a BTreeMap<u64, &'a str>,
     /// IDs of the nodes that responded.
     answered: BTreeSet<u64>,
@@ -229,7 +229,7 @@ impl<'a> ShardView<'a> {
         }
     }
 
-    /// The sets that each need a quorum.
+    /// The voter sets that each need a quorum (two in a joint configuration).
     fn voter_sets(&self) -> impl Iterator<Item = &'a [u64]> {
         let sets = [&self.placement.voters[..], &self.placement.voters_outgoing[..]];
         sets.into_iter().filter(|set| !set.is_empty())

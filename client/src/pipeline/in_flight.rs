@@ -21,7 +21,7 @@ pub(crate) struct InFlightWrites {
     count: AtomicUsize,
     /// Number of in-flight writes at which they start to share streams.
     streams_from: usize,
-    /// Its streams close automatically when idle.
+    /// Lazily created write pipeline; its streams close automatically when idle.
     pipeline: OnceLock<WritePipeline>,
 }
 

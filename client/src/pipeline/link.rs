@@ -41,7 +41,7 @@ struct EncodedWrite {
     write: Bytes,
 }
 
-/// The link to one node.
+/// The write stream to one node, with its pending writes.
 #[derive(Debug)]
 pub(super) struct Link {
     state: Mutex<State>,

@@ -76,7 +76,7 @@ impl KnownLeaders {
     }
 }
 
-/// The hints learned so far.
+/// Cache of leader hints.
 #[derive(Debug, Default)]
 pub(crate) struct Leaders {
     known: Mutex<KnownLeaders>,
@@ -89,7 +89,7 @@ struct KnownLeaders {
 }
 
 impl Leaders {
-    /// The address to ask first, if known.
+    /// The address to try first for a route, if known.
     pub(crate) fn lookup(&self, route: Route) -> Option<Arc<str>> {
         let known = self.known.lock();
         match route {

@@ -17,7 +17,7 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(2);
 /// How a call is routed and retried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CallKind {
-    /// Which node to ask first.
+    /// Selects the node to try first.
     pub route: Route,
     /// The effect of the call.
     pub effect: Effect,

@@ -91,7 +91,7 @@ pub(crate) struct Budget {
     cost: Duration,
     /// Time to refill an empty bucket.
     whole: Duration,
-    /// When it will be full again.
+    /// When the token bucket will be full again.
     full_at: Mutex<Instant>,
 }
 

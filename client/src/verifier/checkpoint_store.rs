@@ -32,7 +32,7 @@ fn same_log_state(left: &VerifiedCheckpoint, right: &VerifiedCheckpoint) -> bool
 /// The result of storing a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum StoreOutcome {
-    /// It is stored, or was already.
+    /// The checkpoint was stored, now or earlier.
     Yes,
     /// Another read stored a checkpoint first that this one was not compared with.
     Raced,
@@ -45,7 +45,7 @@ pub(crate) struct CheckpointStore {
     logs: Mutex<HashMap<String, Arc<LogMemory>>>,
 }
 
-/// The log of one vault, across all log epochs.
+/// The stored checkpoint state of one vault's log, across all log epochs.
 #[derive(Debug)]
 pub(crate) struct LogMemory {
     name: String,
@@ -114,7 +114,7 @@ impl CheckpointStore {
         Ok(CheckpointStore { directory, logs: Mutex::new(HashMap::new()) })
     }
 
-    /// What is stored about the log of a vault. The key is the log's origin without the epoch, so that a new epoch is
+    /// Returns the stored state of a vault's log. The key is the log's origin without the epoch, so that a new epoch is
     /// noticed instead of looking like an unknown log.
     pub(crate) fn log(&self, domain: &str, vault: VaultRef) -> Arc<LogMemory> {
         let name = log_name(domain, vault);

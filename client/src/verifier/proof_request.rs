@@ -67,7 +67,7 @@ impl VerifiedOptions {
         VerifiedOptions { consistency, min_height: 0, at_height: None }
     }
 
-    /// The state after the block of this height.
+    /// Options that read the state after the block at `height`.
     pub const fn at_height(height: u64) -> VerifiedOptions {
         let consistency = Consistency::Eventual;
         VerifiedOptions { consistency, min_height: 0, at_height: Some(height) }

@@ -23,11 +23,11 @@ pub const BUNDLE_BYTES_MAX: u64 = FILE_BYTES_MAX;
 /// Maximum responses fetched while following links. Each contains a few dozen links.
 const LINK_RESPONSES_MAX: usize = 64;
 
-/// The current bundle, if there is one.
+/// Holds the client's current trust bundle, if any.
 #[derive(Debug)]
 pub(crate) struct TrustStore {
     bundle: Mutex<Option<Arc<TrustBundle>>>,
-    /// Where a bundle trusted on first use is pinned; `None` if the client does not do that.
+    /// Path at which the bundle is pinned under trust on first use (TOFU); `None` if TOFU is disabled.
     first_use: Option<PathBuf>,
     /// The pinned file to update with newer bundles; `None` if an operator manages the file, or there is none.
     pinned: Option<PathBuf>,

@@ -278,7 +278,7 @@ impl Log {
         self.read_at(keys, None, known_size)
     }
 
-    /// The same at a height.
+    /// Builds a verified read response at a given height.
     pub fn read_at(
         &self,
         keys: &[StateKey],
@@ -351,7 +351,7 @@ impl Cluster {
         Cluster::at(&nodes.iter().map(|number| (*number, "127.0.0.1:1")).collect::<Vec<_>>())
     }
 
-    /// The same with the nodes' addresses.
+    /// Creates a cluster whose nodes have the given addresses.
     pub fn at(places: &[(u8, &str)]) -> Arc<Cluster> {
         let nodes = &places.iter().map(|(number, _)| *number).collect::<Vec<_>>()[..];
         let mut system = Log::new(VaultRef::SYSTEM);

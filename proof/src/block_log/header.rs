@@ -32,7 +32,7 @@ pub struct BlockHeader {
     pub flags: u32,
     /// Root of the state tree after the block.
     pub state_root: Digest,
-    /// Number of leaves in that tree.
+    /// Number of leaves in the state tree after the block.
     pub state_keys: u64,
     /// Block time, Unix nanoseconds.
     pub timestamp_ns: u64,

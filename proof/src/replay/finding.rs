@@ -78,7 +78,7 @@ pub enum FindingKind {
         "transaction time {found} differs from the time of the block's first transaction, {expected}"
     )]
     TransactionTime {
-        /// Time of the first, Unix nanoseconds.
+        /// Timestamp of the block's first transaction, in Unix nanoseconds.
         expected: u64,
         found: u64,
     },

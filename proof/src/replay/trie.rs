@@ -9,7 +9,7 @@ use crate::hash;
 use crate::record::Record;
 use crate::tree::bits;
 
-/// A node, by its index among those of its kind.
+/// A trie node, identified by its kind and its index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Node {
     Branch(u32),
@@ -91,7 +91,7 @@ impl Trie {
         self.put_below(parent, key, Some(branch));
     }
 
-    /// Removes a key. An absent one changes nothing.
+    /// Removes a key; a no-op if the key is absent.
     pub(super) fn remove(&mut self, key: &[u8]) {
         let Some(index) = self.nearest(key) else { return };
         if *self.leaves[index as usize].key != *key {

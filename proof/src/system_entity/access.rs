@@ -30,7 +30,7 @@ pub struct GrantEntity {
     pub identity: String,
     /// The scope in which the role applies.
     pub scope: AccessScope,
-    /// The role.
+    /// The granted role.
     pub role: Role,
     /// Expiry time in Unix seconds; 0 means never.
     pub expires_at_s: u64,

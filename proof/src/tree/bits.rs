@@ -57,7 +57,7 @@ pub fn prefix(key: &[u8], bits: u16) -> Box<[u8]> {
     bytes.into()
 }
 
-/// The same, written into `bytes`, whose content is replaced.
+/// Writes the first `bits` bits of `key` into `bytes`, replacing its content.
 pub(super) fn prefix_into(key: &[u8], bits: u16, bytes: &mut Vec<u8>) {
     let bits = usize::from(bits);
     let (whole, partial) = (bits / BITS_PER_BYTE, bits % BITS_PER_BYTE);
@@ -65,7 +65,7 @@ pub(super) fn prefix_into(key: &[u8], bits: u16, bytes: &mut Vec<u8>) {
     bytes.clear();
     bytes.extend_from_slice(&key[..len.min(key.len())]);
     if partial > 0 && bytes.len() == len {
-        // The first of a byte's nine bits only says that the byte exists.
+        // The first of a byte's nine bits only marks that the byte exists.
         bytes[whole] &= !(0xff >> (partial - 1));
     }
 }
@@ -88,7 +88,7 @@ mod tests {
         proptest::collection::vec(prop_oneof![Just(0), Just(1), Just(0xff), any::<u8>()], 0..6)
     }
 
-    /// The definition, bit by bit.
+    /// Reference implementation: expands a key bit by bit.
     fn all_bits(key: &[u8]) -> Vec<usize> {
         let mut bits = Vec::new();
         for byte in key {

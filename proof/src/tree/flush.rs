@@ -18,12 +18,12 @@ enum Visit {
 /// A subtree that a page refers to.
 struct ListedSubtree {
     separator: u16,
-    /// Its position: the parent branch and the side.
+    /// Position of the subtree: the parent branch and the side.
     place: Step,
-    /// Its root; later, for a bucket, a node below it that stores a key.
+    /// Root of the subtree; later, for a bucket, a descendant that stores a key.
     node: NodeId,
     leaf_count: u64,
-    /// Its stored page, or [`NO_PAGE`] for a bucket.
+    /// The subtree's stored page, or [`NO_PAGE`] for a bucket.
     page: u32,
 }
 

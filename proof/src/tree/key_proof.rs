@@ -21,9 +21,9 @@ const STEP_LEN: usize = 2 + Digest::LEN;
 pub struct KeyProof {
     /// The branches from the root down: the bit each splits on and the hash of the other side.
     pub path: Vec<(u16, Digest)>,
-    /// Key of that leaf: the requested key if it is present, another if it is absent.
+    /// Key of the leaf at the end of the path: the requested key if it is present, another if it is absent.
     pub leaf_key: Vec<u8>,
-    /// The record of that leaf, in canonical bytes.
+    /// Canonical encoding of the record of the leaf at the end of the path.
     pub record: [u8; RECORD_LEN],
 }
 
@@ -101,7 +101,7 @@ impl KeyProof {
         writer.raw(&self.record);
     }
 
-    /// The canonical bytes.
+    /// Returns the canonical encoding of the proof.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.encode_into(&mut bytes);
@@ -131,7 +131,7 @@ pub(super) fn write_path(writer: &mut Writer<'_>, path: &[(u16, Digest)]) {
     }
 }
 
-/// Reads what [`write_path`] writes.
+/// Decodes the output of [`write_path`].
 pub(super) fn read_path(
     reader: &mut Reader<'_>,
     field: &'static str,

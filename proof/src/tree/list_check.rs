@@ -39,7 +39,7 @@ impl ListCheck {
         Ok(items)
     }
 
-    /// The same, including new items that have expired.
+    /// Verifies the next page and returns its new items, including expired ones.
     pub(crate) fn accept_leaves(&mut self, proof: &ListProof) -> Result<Vec<ListItem>, ListError> {
         if self.is_complete {
             return Err(ListError::AfterTheLast);

@@ -28,18 +28,18 @@ const PAGE: u8 = 3;
 /// A leaf in a proof.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListLeaf {
-    /// Its state key.
+    /// State key of the leaf.
     pub key: Vec<u8>,
-    /// Its record, in canonical bytes.
+    /// Canonical encoding of the leaf's record.
     pub record: [u8; RECORD_LEN],
 }
 
 /// A leaf with its decoded record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListItem {
-    /// Its state key.
+    /// State key of the item.
     pub key: Vec<u8>,
-    /// Its record; the value, if it is needed, must match the hash in it.
+    /// The item's record; the value, if it is needed, must match the record's value hash.
     pub record: Record,
 }
 
@@ -49,7 +49,7 @@ pub struct PrefixProof {
     /// The branches from the root down to the prefix: the bit each splits on, which lies within the prefix, and the
     /// hash of the other side.
     pub path: Vec<(u16, Digest)>,
-    /// All leaves below, in key order.
+    /// All leaves of the subtree, in key order.
     pub leaves: Vec<ListLeaf>,
 }
 
@@ -67,11 +67,11 @@ pub struct PageProof {
 /// The content of a verified page proof.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProvedPage {
-    /// Its leaves in key order.
+    /// The page's items, in key order.
     pub items: Vec<ListItem>,
-    /// No leaf before them has the prefix.
+    /// True if no leaf before this page has the prefix.
     pub is_first: bool,
-    /// No leaf after them has the prefix.
+    /// True if no leaf after this page has the prefix.
     pub is_last: bool,
 }
 
@@ -233,7 +233,7 @@ impl PageProof {
 }
 
 impl ListProof {
-    /// The canonical bytes.
+    /// Returns the canonical encoding of the proof.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.encode_into(&mut bytes);

@@ -26,7 +26,7 @@ pub struct ListLimits {
 /// Consecutive rows with a prefix.
 struct Run {
     leaves: Vec<ListLeaf>,
-    /// The list continues after them.
+    /// True if more rows with the prefix follow.
     has_more: bool,
 }
 

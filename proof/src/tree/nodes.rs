@@ -87,7 +87,7 @@ impl Default for NodeId {
 #[derive(Clone, Default)]
 pub(super) struct Branch {
     pub(super) children: [NodeId; 2],
-    /// Leaves below.
+    /// Number of leaves below the branch.
     pub(super) leaf_count: u64,
     /// The stored page whose root this branch is, or [`NO_PAGE`].
     pub(super) page: u32,
@@ -109,7 +109,7 @@ pub(super) struct Bucket {
     /// a deletion moves the bucket up, because the rows of the deleted keys may still exist.
     pub(super) prefix_bits: u16,
     pub(super) leaf_count: u16,
-    /// Its leaves, if they are still in memory in packed form; otherwise empty.
+    /// The bucket's leaves, if they are still in memory in packed form; otherwise empty.
     pub(super) packed: Box<[u8]>,
 }
 

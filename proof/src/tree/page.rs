@@ -26,7 +26,7 @@ const ENTRY_BYTES_MIN: usize = 39;
 pub enum PageWrite {
     Put {
         id: u64,
-        /// Height of the flush that writes it.
+        /// Block height of the flush that writes the page.
         height: u64,
         bytes: Vec<u8>,
     },
@@ -34,7 +34,7 @@ pub enum PageWrite {
     /// anchor and later ones never read it; earlier anchors refer to it as long as it is kept.
     Retire {
         id: u64,
-        /// Height of the flush that wrote it.
+        /// Block height of the flush that wrote the page.
         height: u64,
     },
 }
@@ -51,7 +51,7 @@ pub(super) struct Entry {
 pub(super) enum EntryKind {
     /// Leaves to read from the rows with this bit prefix.
     Bucket { prefix: Box<[u8]> },
-    /// Another stored page.
+    /// A reference to a child page.
     Page { id: u64, height: u64 },
 }
 
@@ -75,7 +75,7 @@ impl PageEncoder<'_> {
         PageEncoder { bytes, entries_left: entries, before }
     }
 
-    /// Another stored page.
+    /// Appends an entry that refers to a child page.
     pub(super) fn page(&mut self, separator: u16, hash: &Digest, page: &StoredPage) {
         let mut writer = self.entry(separator, PAGE_TAG, hash);
         writer.u64(page.id);
@@ -115,22 +115,22 @@ impl PageEncoder<'_> {
 pub struct PageReference {
     /// The page's ID.
     pub id: u64,
-    /// Height of the flush that wrote it.
+    /// Block height of the flush that wrote the page.
     pub height: u64,
-    /// Root of the subtree that starts with it.
+    /// Root hash of the page's subtree.
     pub root: Digest,
-    /// Number of leaves in that subtree.
+    /// Number of leaves in the page's subtree.
     pub leaf_count: u64,
 }
 
 /// What a stored page commits to and which pages it refers to, for checking stored trees without opening them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PageSummary {
-    /// Root of the subtree that starts with the page.
+    /// Root hash of the page's subtree.
     pub root: Digest,
-    /// Number of leaves in that subtree.
+    /// Number of leaves in the page's subtree.
     pub leaf_count: u64,
-    /// The pages directly below it, in key order.
+    /// The direct child pages, in key order.
     pub pages: Vec<PageReference>,
 }
 
