@@ -50,7 +50,7 @@ pub struct Audit {
     members: Vec<Member>,
     /// The replayed chain, and the member that served it.
     accepted: Option<(Attempt, Member)>,
-    /// The checkpoint's root equals that of the replay.
+    /// True if the checkpoint's root equals the root of the replayed log.
     is_signed: bool,
     replicas: Vec<ReplicaReport>,
     findings: Vec<AuditFinding>,
@@ -327,7 +327,7 @@ impl Audit {
         self.checkpoint.as_ref()
     }
 
-    /// The last block of that checkpoint. The outcome covers the chain up to it.
+    /// Header of the last block of the trusted checkpoint. The outcome covers the chain up to this block.
     pub fn signed_header(&self) -> Option<&BlockHeader> {
         self.signed_header.as_ref()
     }
@@ -387,7 +387,7 @@ pub struct ReplaySummary {
     pub transactions: u64,
     /// Number of replayed operations.
     pub operations: u64,
-    /// Keys present afterwards, including the descriptor.
+    /// Number of keys present after the replay, including the vault descriptor.
     pub keys: u64,
     /// Root of the block log.
     pub log_root: Digest,

@@ -45,9 +45,9 @@ pub struct NodeHealth {
     pub zone: String,
     /// The node's own summary; `None` if it did not respond.
     pub summary: Option<v1::NodeSummary>,
-    /// Seconds since another node last received a message from it.
+    /// Seconds since another node last received a message from this node.
     pub silent_seconds: Option<u64>,
-    /// Largest replication lag of its replicas in log entries, as reported by the leaders.
+    /// Largest replication lag of the node's replicas in log entries, as reported by the leaders.
     pub behind: Option<u64>,
 }
 

@@ -26,9 +26,9 @@ const PREFIX_BYTES_MAX: usize = 200;
 /// What to do if the destination exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IfExists {
-    /// Fail with [`ErrorKind::AlreadyExists`] and leave it unchanged.
+    /// Fails with [`ErrorKind::AlreadyExists`] and leaves the destination unchanged.
     Fail,
-    /// Replace it atomically. A symbolic link is replaced, not followed.
+    /// Replaces the destination atomically. A symbolic link is replaced, not followed.
     Replace,
 }
 
@@ -126,7 +126,7 @@ impl AtomicFile {
 
 impl Write for AtomicFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // Not through `NamedTempFile`, whose errors name the temporary file.
+        // Bypass `NamedTempFile`, whose errors name the temporary file.
         self.as_file().write(bytes)
     }
 

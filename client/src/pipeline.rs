@@ -41,7 +41,7 @@ const UNARY_FALLBACK_TIME: Duration = Duration::from_secs(10);
 pub struct PipelineOptions {
     /// Maximum in-flight writes across all nodes; at least 1.
     pub writes_max: usize,
-    /// Approximate limit for their total size in bytes. A larger write is sent alone.
+    /// Approximate limit for the total size of in-flight writes in bytes. A larger write is sent alone.
     pub bytes_max: usize,
 }
 

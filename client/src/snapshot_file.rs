@@ -34,7 +34,7 @@ pub struct VaultSnapshotManifest {
     pub vault: String,
     /// The height at which the vault was read.
     pub height: u64,
-    /// Hash of the block at that height, in hexadecimal.
+    /// Hash of the block at `height`, in hexadecimal.
     pub block_hash: String,
     /// State root at `height`, in hexadecimal.
     pub state_root: String,
@@ -100,7 +100,7 @@ impl VaultSnapshotManifest {
         format!("{json}\n")
     }
 
-    /// Reads the manifest next to a file; `None` if there is none. Errors: it cannot be read or parsed.
+    /// Reads the manifest next to a file; `None` if there is none. Fails if it cannot be read or parsed.
     pub fn beside(file: &Path) -> Result<Option<VaultSnapshotManifest>, VaultSnapshotFault> {
         let open = match File::open(VaultSnapshotManifest::path(file)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -116,14 +116,14 @@ impl VaultSnapshotManifest {
         }
     }
 
-    /// Reads the whole file and compares it with the manifest. Errors: it does not match, or cannot be read.
+    /// Reads the whole file and compares it with the manifest. Fails on a mismatch or an I/O error.
     pub fn check(&self, file: &Path) -> Result<(), VaultSnapshotFault> {
         let mut measured = MeasuredWriter::new(io::sink());
         io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, File::open(file)?), &mut measured)?;
         self.compare(measured.measure)
     }
 
-    /// Compares the length and digest of a file with the manifest. Errors: they do not match.
+    /// Compares the length and digest of a file with the manifest. Fails on a mismatch.
     pub fn compare(&self, measure: Measure) -> Result<(), VaultSnapshotFault> {
         let (found, reported) = (measure.bytes, self.bytes);
         if found != reported {

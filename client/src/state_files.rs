@@ -36,7 +36,7 @@ pub(crate) fn secret_text(path: &Path, draw: fn() -> String) -> Result<String, C
     Ok(text)
 }
 
-/// Reads a whole file; `None` if it does not exist. Errors: it is longer than 64 KiB.
+/// Reads a whole file; `None` if it does not exist. Fails if it is larger than 64 KiB.
 pub(crate) fn read_bounded(path: &Path) -> Result<Option<Vec<u8>>, ClientError> {
     let failed = |source| state_error(path, source);
     let file = match files::reject_url(path).and_then(|()| File::open(path)) {

@@ -57,14 +57,14 @@ pub(crate) struct CheckedResponse<Q: ProofRequest> {
 pub(crate) struct VaultTrust {
     origin: Origin,
     voters: Vec<VoterSet>,
-    /// The proved reads of `_system` that establish it.
+    /// The verified reads of `_system` that prove the signers.
     pub(crate) steps: Vec<Step>,
     /// Expiry time of the cache entry, in Unix seconds.
     valid_until: u64,
 }
 
 impl Verifier {
-    /// Opens the state directory and the trust file. Errors: one of them is unusable.
+    /// Opens the state directory and the trust file. Fails if either is unusable.
     pub(crate) fn open(config: &ClientConfig) -> Result<Verifier, ClientError> {
         Ok(Verifier {
             checkpoints: CheckpointStore::open(config.state_dir.as_deref())?,

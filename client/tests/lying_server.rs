@@ -167,7 +167,7 @@ async fn read_rejects_checkpoint_rollback() {
     scene.read().await.unwrap();
     scene.repeat(&old);
     scene.assert_refused("it has 2 blocks, but 3 are already known").await;
-    // Another process with the same state directory knows it, too.
+    // A second client with the same state directory also knows the newer checkpoint.
     let later = reader(&scene.address, scene.state.path(), &scene.trust).await;
     scene.assert_refused_by(&later, "it has 2 blocks, but 3 are already known").await;
     scene.assert_truth_is_believed(b"new").await;

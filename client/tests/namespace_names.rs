@@ -87,7 +87,7 @@ async fn name_lookup_rejects_replay_after_name_reuse() {
     assert_eq!(scene.client.verified_namespace_id("acme").await.unwrap(), RIVAL);
     assert!(scene.refusal_of(&old).await.contains("it has 4 blocks, but 5 are already known"));
 
-    // A client that remembers nothing: the old block under the current checkpoint.
+    // Against a client without a stored checkpoint: replay the old block under the current checkpoint.
     let scene = Scene::new().await;
     let height = scene.proof_of("acme").block.header.height;
     scene.cluster.name_namespace(RIVAL, "acme");

@@ -65,7 +65,7 @@ async fn voters_are_cached() {
     for _ in 0..5 {
         reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await.unwrap();
     }
-    // The vault's entity, its shard's, its voters'; then five reads.
+    // Three metadata reads (vault, shard and voter entities), then five data reads.
     assert_eq!(node.verified.count(), 8);
 }
 
@@ -146,7 +146,7 @@ async fn trust_on_first_use_pins_bundle_and_rejects_others() {
     let reader = Client::connect(settings.clone()).await.unwrap();
     reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await.unwrap();
     reader.verified_get(VAULT, &keys(), VerifiedOptions::default()).await.unwrap();
-    // Once for the bundles, and once to learn that there are no more.
+    // One request for the bundles, and one to learn that there are no more.
     assert_eq!(node.bundles.count(), 2);
     // The pinned bundle also works for a client without trust on first use.
     settings.trust = TrustSource::Pinned;

@@ -59,7 +59,7 @@ impl<'a> Reader<'a> {
         Reader { rest: bytes }
     }
 
-    /// Starts after the first of `bytes`, which must be `version`. `field` names it in errors.
+    /// Creates a reader after the first of `bytes`, which must be `version`. `field` names that byte in errors.
     pub fn versioned(
         bytes: &'a [u8],
         version: u8,
@@ -163,7 +163,7 @@ impl<'a> Reader<'a> {
         self.counted(field, len, max)
     }
 
-    /// Text after a 16-bit length of at most `max` bytes.
+    /// Reads text of at most `max` bytes with a 16-bit length prefix.
     pub fn text_u16(&mut self, field: &'static str, max: usize) -> Result<&'a str, DecodeError> {
         let bytes = self.bytes_u16(field, max)?;
         std::str::from_utf8(bytes).map_err(|_| DecodeError::NotUtf8 { field })
@@ -178,7 +178,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Text after a 32-bit length of at most `max` bytes.
+    /// Reads text of at most `max` bytes with a 32-bit length prefix.
     pub fn text_u32(&mut self, field: &'static str, max: usize) -> Result<&'a str, DecodeError> {
         let bytes = self.bytes_u32(field, max)?;
         std::str::from_utf8(bytes).map_err(|_| DecodeError::NotUtf8 { field })

@@ -43,9 +43,9 @@ pub struct Step {
 pub struct NonExistence {
     /// The absent state key.
     pub key: Vec<u8>,
-    /// The last key before it; `None` if it would be the first key.
+    /// Proof of the preceding key; `None` if the absent key would be the first.
     pub left: Option<Existence>,
-    /// The first key after it; `None` if it would be the last key.
+    /// Proof of the following key; `None` if the absent key would be the last.
     pub right: Option<Existence>,
 }
 

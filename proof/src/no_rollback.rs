@@ -28,11 +28,11 @@ pub struct LastSignState {
 /// Whether a checkpoint may be signed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Decision {
-    /// Sign, after the checkpoint has durably replaced the record.
+    /// Sign only after the checkpoint has been persisted as the last signed state.
     SignAfterRecording,
     /// Sign: the checkpoint equals the record.
     Sign,
-    /// Wait: the record is ahead, and the local log has yet to catch up.
+    /// Wait: the last signed state is ahead of the local log, which has yet to catch up.
     Wait,
     /// Never sign with this key again: the local log contradicts what was signed.
     Contradiction,

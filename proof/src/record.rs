@@ -76,7 +76,7 @@ pub struct Descriptor {
     pub log_epoch: u64,
     /// Height of the last recovery block, 0 if there was none.
     pub last_recovery_height: u64,
-    /// Hash of the last known checkpoint of the log before that recovery, or zero.
+    /// Hash of the last known checkpoint of the log before the last recovery, or zero.
     pub old_note: Digest,
 }
 

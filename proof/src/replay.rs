@@ -375,11 +375,11 @@ impl Replay {
 /// Data shared by the transactions of a block.
 struct BlockRun {
     now_s: u64,
-    /// Time of the entry: that of the first transaction.
+    /// Timestamp of the log entry, taken from the block's first transaction.
     entry_time_ns: Option<u64>,
     /// Lowest possible position of the next `_system` transaction in the entry.
     entry_place: u32,
-    /// A transaction consists of a recovery and nothing else.
+    /// True if the block has a transaction that consists only of a recovery.
     has_recovery: bool,
 }
 

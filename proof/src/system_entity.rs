@@ -286,7 +286,7 @@ pub struct ShardReplica {
     pub node: NodeId,
     pub replica_id: ReplicaId,
     pub role: ReplicaRole,
-    /// During a membership change: it votes in the outgoing set.
+    /// True if the replica is in the outgoing voter set during a membership change.
     pub in_old_set: bool,
     /// True if the replica is in the current voter set or, during a membership change, in the incoming one.
     pub in_new_set: bool,
@@ -445,7 +445,7 @@ pub struct RecoveryEntity {
     pub shard: ShardId,
     /// The surviving replica.
     pub replica_id: ReplicaId,
-    /// The epoch of the shard entity that lists it as the only replica.
+    /// Epoch of the shard entity that lists the surviving replica as the only one.
     pub epoch: u64,
     /// The new log epoch of the shard's vaults.
     pub log_epoch: u64,

@@ -33,13 +33,13 @@ const CONDITION_VALUE: u8 = 4;
 pub struct Transaction {
     /// Transaction ID, chosen by the node that received the request.
     pub tx_id: TxId,
-    /// The client that sent it; `_system` for internal transactions.
+    /// The client that sent the transaction; `_system` for internal transactions.
     pub client: String,
     /// How retries are deduplicated.
     pub dedup: Dedup,
     /// Sequence number of the transaction among the client's writes; 0 without deduplication.
     pub assigned_sequence: u64,
-    /// On whose behalf it was sent, for audits; may be empty.
+    /// The actor on whose behalf the transaction was sent, for audits; may be empty.
     pub actor: String,
     /// Timestamp of the transaction's log entry, in Unix nanoseconds.
     pub timestamp_ns: u64,

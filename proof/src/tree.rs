@@ -47,7 +47,7 @@ pub use list_prove::ListLimits;
 pub use load::TreeStore;
 pub use page::{PageReference, PageSummary, PageWrite};
 
-/// Maximum leaves of a subtree that is not stored in pages.
+/// Maximum leaves in a bucket: a subtree that is rebuilt from the state rows instead of being stored in pages.
 pub const BUCKET_LEAVES: u64 = 16;
 /// Each page level covers this many times the leaves of the one below.
 const PAGE_FANOUT: u64 = 16;

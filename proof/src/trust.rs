@@ -90,7 +90,7 @@ pub enum TimeRule {
     /// Accepts cosignatures within the bundle's window around this time (Unix seconds); the bundle itself must not have
     /// expired.
     Now(u64),
-    /// Any time. Used for links between bundles, where only the last bundle must be current.
+    /// Accepts cosignatures of any age. Used for links between bundles, where only the last bundle must be current.
     Any,
 }
 
@@ -99,8 +99,8 @@ pub enum TimeRule {
 pub struct SignatureCount {
     /// Distinct voter keys that cosigned.
     pub keys: usize,
-    /// The oldest of their timestamps, in Unix seconds. Data proved by the checkpoint may be cached until `max_age`
-    /// after it.
+    /// Timestamp of the oldest counted cosignature, in Unix seconds. Data proved by the checkpoint may be cached until
+    /// `max_age` after it.
     pub oldest_time: u64,
 }
 
@@ -119,7 +119,7 @@ pub struct IgnoredSignatures {
 }
 
 impl fmt::Display for IgnoredSignatures {
-    /// For example `; ignored: 2 too old, 1 from unknown keys`; empty if there are none.
+    /// Formats the counts, for example `; ignored: 2 too old, 1 from unknown keys`; empty if there are none.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reasons = [
             (self.too_old, "too old"),

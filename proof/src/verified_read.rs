@@ -52,7 +52,7 @@ pub struct ReadRequest<'a> {
 /// The content of a verified read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedReadResult {
-    /// The block under which it holds, and the checkpoint to store before returning.
+    /// The block at which the values were read, and the checkpoint to store before returning.
     pub block: VerifiedBlock,
     /// One result for each requested key, in the same order.
     pub values: Vec<VerifiedValue>,

@@ -76,7 +76,7 @@ macro_rules! bytes_id {
                 bytes.try_into().ok().map($name)
             }
 
-            /// Reads it from lower-case hex digits, two for each byte; `None` for anything else.
+            /// Parses lower-case hex digits, two for each byte; `None` for anything else.
             pub fn from_hex(text: &str) -> Option<$name> {
                 let mut bytes = [0; $len];
                 let digits = text.as_bytes();

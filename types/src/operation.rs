@@ -8,7 +8,7 @@ pub enum Operation {
     SetEntity {
         key: String,
         value: Vec<u8>,
-        /// Unix seconds after which it counts as absent; 0 = never.
+        /// Expiry time in Unix seconds, after which the entity counts as absent; 0 means never.
         expires_at: u64,
         /// Must hold before the write; if it fails, the whole transaction fails.
         condition: Option<Condition>,
@@ -81,7 +81,7 @@ impl Outcome {
         }
     }
 
-    /// Reads the hashed number; `None` for an unknown one.
+    /// Parses an outcome's numeric code; `None` for an unknown one.
     pub fn from_code(code: u8) -> Option<Outcome> {
         Some(match code {
             1 => Outcome::Created,

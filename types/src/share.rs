@@ -10,9 +10,9 @@ use crate::VaultRef;
 /// The write load of a shard.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardWrites<'a> {
-    /// Writes per second across all its vaults; 0 if unknown.
+    /// Writes per second across all vaults of the shard; 0 if unknown.
     pub total: u64,
-    /// Writes per second of its busiest vaults. The remaining load is assumed to be spread evenly.
+    /// Writes per second of the shard's busiest vaults. The remaining load is assumed to be spread evenly.
     pub busiest: &'a [(VaultRef, u64)],
 }
 

@@ -13,7 +13,7 @@ use crate::error::{ClientError, VerificationError};
 /// Data that contradicts a signed checkpoint or violates the block format.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditFinding {
-    /// The node that returned it; `None` if the cluster as a whole did.
+    /// The node that returned the offending data; `None` if the cluster as a whole did.
     pub node: Option<String>,
     /// The affected block, if any.
     pub height: Option<u64>,

@@ -13,7 +13,7 @@ pub struct ReplicaReport {
     /// The replica's newest block at the time of the query.
     pub tip: Option<Tip>,
     pub blocks_compared: u64,
-    /// Number of its keys that were compared with the replayed state.
+    /// Number of the replica's keys that were compared with the replayed state.
     pub keys_compared: u64,
     /// Size in blocks of the signed checkpoint that the replica served, if any.
     pub note_size: Option<u64>,

@@ -25,7 +25,7 @@ pub struct FetchedCheckpoint {
     pub signers: usize,
     /// Time of the oldest signature, in Unix seconds.
     pub signed_at: u64,
-    /// Number of blocks that the client knew before; `None` if this is its first checkpoint of the log.
+    /// Log size that the client knew before; `None` if this is its first checkpoint of the log.
     pub extended_from: Option<u64>,
 }
 

@@ -132,7 +132,7 @@ impl Export {
         Ok(self.transport.open_stream(method::EXPORT_BULK, route, &request).await?.into_inner())
     }
 
-    /// Checks and converts a chunk. Errors: its height differs from that of the chunks before.
+    /// Checks and converts a chunk. Fails if its height differs from that of earlier chunks.
     fn accept(&mut self, chunk: v1::ExportBulkResponse) -> Result<ExportChunk, ClientError> {
         let height = chunk.height;
         let wanted = self.height.or(self.options.at_height).unwrap_or(height);

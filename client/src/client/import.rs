@@ -106,7 +106,7 @@ impl Import {
         self.durable
     }
 
-    /// Height of the block that contains that chunk; 0 if it was durable before this import was opened.
+    /// Height of the block that contains the last durable chunk; 0 if it was durable before this import was opened.
     pub fn height(&self) -> u64 {
         self.height
     }
@@ -216,7 +216,7 @@ impl Import {
         }
     }
 
-    /// Drops the chunks that are durable. Errors: the cluster has lost chunks that were durable.
+    /// Drops the chunks that are durable. Fails if the cluster has lost chunks that were durable.
     fn take(&mut self, durable: u64) -> Result<(), ClientError> {
         if durable < self.durable {
             return Err(ClientError::Malformed("durable_chunk"));

@@ -22,7 +22,7 @@ pub struct ShardHealth {
     pub vaults: u64,
     /// True if a quorum of the shard's voters is running.
     pub has_majority: bool,
-    /// True if it would still have a healthy quorum after losing any one voter.
+    /// True if the shard would still have a healthy quorum after losing any one voter.
     pub has_spare: bool,
     /// The problem or its remedy. A voter that is merely unreachable is reported with its node instead.
     pub problem: Option<String>,

@@ -62,7 +62,7 @@ struct State {
     is_ending: bool,
     /// No more writes will be submitted.
     is_closed: bool,
-    /// The task has ended; another link must be created.
+    /// True once the link's task has exited; another link must be created.
     is_over: bool,
 }
 

@@ -52,7 +52,7 @@ pub(crate) struct CallResponse<R> {
 pub(crate) enum Charge {
     /// The node is counted as failed, and the retry is taken from the budget.
     Full,
-    /// Another call was already charged for the same event.
+    /// Not counted: another call was already charged for the same failure.
     Paid,
 }
 

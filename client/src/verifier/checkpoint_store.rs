@@ -34,7 +34,7 @@ fn same_log_state(left: &VerifiedCheckpoint, right: &VerifiedCheckpoint) -> bool
 pub(crate) enum StoreOutcome {
     /// The checkpoint was stored, now or earlier.
     Yes,
-    /// Another read stored a checkpoint first that this one was not compared with.
+    /// A concurrent read stored a checkpoint first, which this checkpoint was not compared with.
     Raced,
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct VerifiedNoteCache {
     checked: Mutex<VecDeque<CheckedNote>>,
 }
 
-/// Kept whole, because comparing a note costs far less than hashing it.
+/// A verified signed note. Stored in full, because comparing a note costs far less than hashing it.
 #[derive(Debug)]
 struct CheckedNote {
     note: SignedNote,

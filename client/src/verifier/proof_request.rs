@@ -45,7 +45,7 @@ pub(crate) trait ProofRequest: Send + Sync {
 #[derive(Debug)]
 pub(crate) struct ProvedResponse<A> {
     pub(crate) answer: A,
-    /// The checkpoint that it was verified against. Must be stored before the response is returned.
+    /// The checkpoint that the response was verified against. Must be stored before the response is returned.
     pub(crate) checkpoint: VerifiedCheckpoint,
 }
 
@@ -56,12 +56,12 @@ pub struct VerifiedOptions {
     pub consistency: Consistency,
     /// The lowest acceptable height, for example that of the client's own write.
     pub min_height: u64,
-    /// Exactly this height instead of the newest. A call with a higher `min_height` fails.
+    /// Block height to read at; `None` for the newest. A call with a higher `min_height` fails.
     pub at_height: Option<u64>,
 }
 
 impl VerifiedOptions {
-    /// The newest state, including every write acknowledged before.
+    /// Options that read the newest state, including every previously acknowledged write.
     pub const fn linearizable() -> VerifiedOptions {
         let consistency = Consistency::Linearizable;
         VerifiedOptions { consistency, min_height: 0, at_height: None }

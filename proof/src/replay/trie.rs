@@ -21,7 +21,7 @@ struct Branch {
     hash: Digest,
     sides: [Node; 2],
     bit: u16,
-    /// Something below has changed since the hash was computed.
+    /// True if the subtree has changed since the hash was computed.
     is_stale: bool,
 }
 

@@ -96,14 +96,14 @@ pub(super) struct Branch {
     pub(super) bit: u16,
     /// Bit `s` is set while the hash of child `s` is stale; the child is then a branch.
     pub(super) stale: u8,
-    /// Something below it changed since the last flush.
+    /// True if the branch's subtree changed since the last flush.
     pub(super) unflushed: bool,
 }
 
 /// An unloaded subtree of at most `BUCKET_LEAVES` leaves, which are read from the state rows when needed.
 #[derive(Clone, Default)]
 pub(super) struct Bucket {
-    /// Bits that all its keys share and no other key of the rows has, as created by `bits::prefix`.
+    /// Bit prefix that exactly the bucket's keys share among the rows, as created by `bits::prefix`.
     pub(super) prefix: Box<[u8]>,
     /// Number of bits in the prefix: those up to and including the parent's when the bucket was created. They stay when
     /// a deletion moves the bucket up, because the rows of the deleted keys may still exist.
@@ -119,7 +119,7 @@ impl Bucket {
         Bucket { prefix, prefix_bits, leaf_count, packed: Box::default() }
     }
 
-    /// Bytes of its allocations. Size classes round the packed leaves up by about an eighth.
+    /// Heap memory of the bucket in bytes. Size classes round the packed leaves up by about an eighth.
     pub(super) fn heap_bytes(&self) -> usize {
         self.prefix.len() + self.packed.len() + self.packed.len() / 8
     }
@@ -135,9 +135,9 @@ pub(super) struct BucketLeaf {
 #[derive(Clone, Copy, Default)]
 pub(super) struct StoredPage {
     pub(super) id: u64,
-    /// Height at which it was written; together with the ID this is its key.
+    /// Block height at which the page was written; together with the ID this is its key.
     pub(super) height: u64,
-    /// Number of leaves below when it was written or evicted.
+    /// Number of leaves below the page when it was written or evicted.
     pub(super) leaf_count: u64,
 }
 

@@ -41,7 +41,7 @@ pub enum PageWrite {
 
 /// An unloaded subtree in a page.
 pub(super) struct Entry {
-    /// The bit that separates it from the previous entry; 0 for the first.
+    /// The bit that separates this entry from the previous one; 0 for the first.
     pub(super) separator: u16,
     pub(super) hash: Digest,
     pub(super) leaf_count: u64,
@@ -49,7 +49,7 @@ pub(super) struct Entry {
 }
 
 pub(super) enum EntryKind {
-    /// Leaves to read from the rows with this bit prefix.
+    /// A bucket, whose leaves are read from the rows with this bit prefix.
     Bucket { prefix: Box<[u8]> },
     /// A reference to a child page.
     Page { id: u64, height: u64 },
@@ -83,7 +83,7 @@ impl PageEncoder<'_> {
         writer.u64(page.leaf_count);
     }
 
-    /// Leaves to read from the rows with this bit prefix.
+    /// Appends a bucket entry, whose leaves are read from the rows with this bit prefix.
     pub(super) fn bucket(&mut self, separator: u16, hash: &Digest, leaf_count: u64, prefix: &[u8]) {
         assert!((1..=BUCKET_LEAVES).contains(&leaf_count), "a bucket is small");
         let shared = bits::shared_bytes(self.before, prefix);
