@@ -27,16 +27,16 @@ pub use memory::available_bytes;
 use names::{LEGACY_PREFIX, is_foreign, legacy_setting, removed_setting, suggested_name, unknown};
 pub use settings::{Config, DefaultValue, SETTINGS, Setting};
 
-/// Where a value came from.
+/// The configuration source of a setting's value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Origin {
-    /// The default in the table.
+    /// The default from the settings table.
     Default,
-    /// The TOML file.
+    /// The TOML configuration file.
     File,
-    /// The environment.
+    /// An environment variable.
     Environment,
-    /// The command line.
+    /// A command-line flag.
     Flag,
 }
 

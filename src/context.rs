@@ -52,13 +52,13 @@ pub enum Stage {
     Bootstrapping,
     /// The node is serving requests.
     Ready,
-    /// The node is moving its work to others.
+    /// The node is transferring leadership and finishing requests before shutdown.
     Draining,
     /// The node is shutting down.
     Stopping,
 }
 
-/// The node, once it has started.
+/// Holds the node's lifecycle stage and, once it has started, its services.
 #[derive(Default)]
 pub struct NodeSlot {
     /// The node's services. They remain available while it drains.
@@ -84,7 +84,7 @@ impl NodeSlot {
         let _ = self.stage.subscribe().wait_for(|stage| *stage >= Stage::Draining).await;
     }
 
-    /// The stage.
+    /// Returns the current lifecycle stage.
     pub fn stage(&self) -> Stage {
         *self.stage.borrow()
     }
@@ -95,7 +95,7 @@ impl NodeSlot {
         self.enter(Stage::Ready);
     }
 
-    /// The node. Errors if it has not started yet, or if it is draining.
+    /// Returns the node's services. Errors if the node has not started yet or is draining.
     pub fn get(&self) -> Result<&Arc<NodeContext>, Failure> {
         let context = self.node.get().ok_or_else(Failure::no_cluster)?;
         if context.draining.load(Ordering::Relaxed) {
@@ -104,21 +104,21 @@ impl NodeSlot {
         Ok(context)
     }
 
-    /// The node, even while it drains.
+    /// Returns the node's services, even while it drains; `None` before it has started.
     pub fn peek(&self) -> Option<&Arc<NodeContext>> {
         self.node.get()
     }
 }
 
-/// Everything that a request handler may need.
+/// The services and state that request handlers use.
 pub struct NodeContext {
-    /// The settings.
+    /// Validated node configuration.
     pub config: Config,
     /// This node's identity.
     pub identity: NodeIdentity,
-    /// Submits work to the shards.
+    /// Handle for submitting work to the local shards.
     pub shards: ShardHandle,
-    /// Reads rows and creates proofs.
+    /// Reader for local vault state and Merkle proofs.
     pub reader: StateReader,
     /// This node's copy of the cluster metadata.
     pub directory: Arc<MetadataCache>,
@@ -128,21 +128,21 @@ pub struct NodeContext {
     pub channels: Arc<ChannelPool>,
     /// Authenticates forwarded requests between nodes.
     pub forwarding: Arc<ForwardingProofs>,
-    /// Places replicas and leaders while this node leads `_system`.
+    /// Planner that assigns replicas and leaders to nodes while this node leads `_system`.
     pub planner: Arc<ClusterPlanner>,
     /// Sends this node's status reports to the leader of `_system`.
     pub reporter: Arc<Reporter>,
-    /// Limits per namespace.
+    /// Per-namespace admission control.
     pub admission: Admission,
     /// Notifies waiting streams of new blocks.
     pub blocks: Arc<BlockFeed>,
     /// The newest blocks of this node's replicas.
     pub recent_blocks: Arc<RecentBlocks>,
-    /// Signs checkpoints.
+    /// Services that sign checkpoints.
     pub signing: Arc<SigningServices>,
-    /// Removes expired entities.
+    /// Service that removes expired entities.
     pub expiry: Arc<Expiry>,
-    /// Snapshots of single vaults, made on request.
+    /// Manager of on-demand vault snapshot files.
     pub vault_snapshots: Arc<VaultSnapshots>,
     /// This node's membership state, and what it knows of other nodes.
     pub peers: Arc<PeerState>,
@@ -150,9 +150,9 @@ pub struct NodeContext {
     pub snapshots: Arc<SnapshotServer>,
     /// Fetches snapshots from other nodes.
     pub fetcher: Arc<Fetcher>,
-    /// Whether this node should lead shards.
+    /// Tracks whether this node is eligible to lead shards.
     pub eligibility: Arc<Eligibility>,
-    /// Whether this node has all replicas that it should have.
+    /// Result of the latest readiness check of the local replicas.
     pub readiness: Arc<Readiness>,
     /// Latest measurements of this node's disk.
     pub disk: Arc<DiskGauge>,

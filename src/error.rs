@@ -70,7 +70,7 @@ pub enum Failure {
     )]
     FeatureLevelUnknown {
         level: u8,
-        /// Names of these nodes, separated by commas.
+        /// Comma-separated names of the affected nodes.
         nodes: String,
     },
     #[error(
@@ -96,7 +96,7 @@ pub enum Failure {
     })]
     NotLeader {
         shard: ShardId,
-        /// Its leader, as far as this node knows.
+        /// The shard's leader, if this node knows it.
         leader: Option<Target>,
     },
     #[error(
@@ -105,7 +105,7 @@ pub enum Failure {
     NoQuorum { shard: ShardId },
     #[error("the vault's owning shard or owner epoch has changed")]
     WrongShard {
-        /// The epoch that the owner reported.
+        /// Ownership epoch that the vault's owner reported.
         owner_epoch: Option<OwnerEpoch>,
     },
     #[error("the node is not ready: {what}")]
@@ -136,7 +136,7 @@ pub enum Failure {
     },
     #[error("too many watch streams: this node's limit {limit} is {max}; retry on another node")]
     TooManyWatches {
-        /// `watches_per_node_max` or `watches_per_client_max`.
+        /// Name of the exceeded limit: `watches_per_node_max` or `watches_per_client_max`.
         limit: &'static str,
         max: u64,
     },
@@ -147,7 +147,7 @@ pub enum Failure {
     },
     #[error("too many data streams: this node's limit {limit} is {max}; retry on another node")]
     TooManyStreams {
-        /// `data_streams_per_node_max` or `data_streams_per_client_max`.
+        /// Name of the exceeded limit: `data_streams_per_node_max` or `data_streams_per_client_max`.
         limit: &'static str,
         max: u64,
     },
@@ -239,12 +239,12 @@ fn needed(permission: Permission) -> String {
 }
 
 impl Failure {
-    /// A field that is missing or malformed.
+    /// Creates the error for a missing or malformed field.
     pub fn field(field: impl Into<String>, problem: impl Into<String>) -> Failure {
         Failure::Field { field: field.into(), problem: problem.into() }
     }
 
-    /// A size that exceeds a limit reported by `GetServerInfo`.
+    /// Creates the error for a size that exceeds a limit reported by `GetServerInfo`.
     pub fn limit(
         field: impl Into<String>,
         limit: &'static str,
@@ -254,7 +254,7 @@ impl Failure {
         Failure::Limit { field: field.into(), limit, actual: actual as u64, max: max as u64 }
     }
 
-    /// The vault's own shard reports that it was deleted. Vault 0 is deleted with its namespace.
+    /// Creates the error for a vault that its shard reports as deleted. Vault 0 is deleted with its namespace.
     pub fn deleted(vault: VaultRef) -> Failure {
         match vault.vault {
             VaultId(0) => Failure::DeletedNamespace,
@@ -262,27 +262,27 @@ impl Failure {
         }
     }
 
-    /// The vault is being restored from a snapshot, and its state is incomplete until all blocks are restored.
+    /// Creates the error for a vault whose state is incomplete because a restore from a snapshot is in progress.
     pub fn restoring(vault: VaultRef) -> Failure {
         Failure::not_ready(format!("vault {vault} is being restored"))
     }
 
-    /// The node is temporarily unable to serve the request.
+    /// Creates the error for a node that is temporarily unable to serve the request.
     pub fn not_ready(what: impl Into<String>) -> Failure {
         Failure::NotReady { what: what.into() }
     }
 
-    /// The node has not joined a cluster yet.
+    /// Creates the error for a node that has not joined a cluster yet.
     pub fn no_cluster() -> Failure {
         Failure::not_ready("it has not joined a cluster yet")
     }
 
-    /// All permits for watches are taken; `limit` is the name of the limit.
+    /// Creates the error for exhausted watch permits; `limit` is the name of the limit.
     pub fn too_many_watches(limit: &'static str, max: usize) -> Failure {
         Failure::TooManyWatches { limit, max: max as u64 }
     }
 
-    /// All permits for data streams are taken; `limit` is the name of the limit.
+    /// Creates the error for exhausted data stream permits; `limit` is the name of the limit.
     pub fn too_many_streams(limit: &'static str, max: usize) -> Failure {
         Failure::TooManyStreams { limit, max: max as u64 }
     }

@@ -34,7 +34,7 @@ pub(crate) fn json(text: &str) {
 /// Writes raw bytes to the output. If the pipe is closed, as with `| head`, exits as if killed by SIGPIPE.
 pub(crate) fn write(bytes: &[u8]) {
     if STDOUT_CARRIES_DATA.load(Ordering::Relaxed) {
-        // As in `complain`.
+        // Work continues even if standard error is closed.
         let _ = io::stderr().write_all(bytes);
         return;
     }

@@ -43,9 +43,9 @@ pub enum VaultSnapshotError {
 /// The origin of a snapshot, as recorded in its manifest.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer<'a> {
-    /// The cluster's domain.
+    /// Domain of the cluster that wrote the snapshot.
     pub cluster: &'a str,
-    /// The node's name.
+    /// Name of the node that wrote the snapshot.
     pub node: &'a str,
 }
 
@@ -54,7 +54,7 @@ pub struct Writer<'a> {
 pub struct VaultSnapshot {
     /// Block height of the snapshot.
     pub height: u64,
-    /// The state root at that height.
+    /// State root of the vault at the snapshot's height.
     pub state_root: Digest,
     /// The absolute path of the file. Its manifest is next to it.
     pub path: PathBuf,
@@ -73,7 +73,7 @@ impl VaultSnapshots {
         match files.remove_leftovers() {
             Ok(0) => {}
             Ok(count) => info!(count, "removed incomplete vault snapshot files"),
-            // They only use disk space, and the next start tries again.
+            // Leftover files only use disk space, and the next start retries their removal.
             Err(error) => warn!(%error, "failed to remove incomplete vault snapshot files"),
         }
         VaultSnapshots { files }
@@ -169,7 +169,7 @@ fn write_content(
     height: u64,
     out: &mut SnapshotWriter<'_>,
 ) -> Result<Counts, VaultSnapshotError> {
-    // At the block's time, so that all snapshots of a block are identical, whenever and wherever they are written.
+    // Evaluate expiry at the block's time, so that all snapshots of a block are identical on every node.
     let time_s = query::read_time_s(view, vault, Some(height), 0)?;
     let query = ContentQuery { vault, height, time_s, with_relationships: true };
     let (mut counts, mut next) = (Counts::default(), Some(ContentCursor::Entities(None)));

@@ -8,7 +8,7 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 use crc32fast::Hasher;
 
-/// The metadata of a request whose messages have checksums: name and value.
+/// Request header (name and value) that marks the request's messages as checksummed.
 pub const HAS_CHECKSUMS: (&str, &str) = ("ledger-checksum", "crc32");
 /// Each message is preceded by a compression byte and four length bytes.
 const HEAD_BYTES: usize = 5;
@@ -19,7 +19,7 @@ const FIELD_BYTES: u32 = 9;
 /// The CRC-32 of any bytes followed by their own CRC-32, lowest byte first.
 const RESIDUE: u32 = 0x2144_DF1C;
 
-/// The same messages, each with a checksum appended. `None` if these are not complete, uncompressed messages.
+/// Appends a checksum to each gRPC message. Returns `None` unless all messages are complete and uncompressed.
 pub fn with_checksums(messages: &[u8]) -> Option<Bytes> {
     let mut summed = BytesMut::with_capacity(messages.len() + FIELD_BYTES as usize);
     let mut rest = messages;
@@ -117,7 +117,7 @@ mod tests {
             count_elements(v1::BatchReadRequest::SHAPE, message, REQUEST_ELEMENTS_MAX)
         };
         assert_eq!(elements(&summed[HEAD_BYTES..]), Ok(REQUEST_ELEMENTS_MAX));
-        // Anywhere else it is an ordinary unknown field.
+        // A checksum field that is not last counts as an ordinary unknown field.
         let twice = [&summed[HEAD_BYTES..], &KEY, &[0; 4]].concat();
         assert!(elements(&twice).is_err());
     }

@@ -23,7 +23,7 @@ pub use elements::{BoundedMessage, ElementError, RAFT_MESSAGE, Shape, count_elem
 /// Clients use it to choose a node. Nodes do not read it, so their handlers must be kept consistent with it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Destination {
-    /// The node that received it, from its own state or its copy of the metadata.
+    /// The receiving node, which responds from its own state or its cached metadata.
     Receiver,
     /// Any node with a replica of the vault.
     AnyReplica,
@@ -46,14 +46,14 @@ pub enum Effect {
     WritesEachTime,
 }
 
-/// A method without the types of its messages.
+/// Routing and authorization properties of a gRPC method, independent of its message types.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rpc {
-    /// Its HTTP path, `/package.Service/Method`.
+    /// HTTP path of the method, `/package.Service/Method`.
     pub path: &'static str,
-    /// Where its requests are executed.
+    /// Node that executes the method's requests.
     pub destination: Destination,
-    /// The side effects of its requests.
+    /// Side effects of the method, which determine whether it can be retried.
     pub effect: Effect,
     /// True for client streaming.
     pub has_request_stream: bool,
@@ -67,7 +67,7 @@ pub struct Rpc {
 }
 
 impl Rpc {
-    /// Its name, `package.Service/Method`: the value of the label `method` in metrics.
+    /// Returns the method name, `package.Service/Method`, which metrics use as the `method` label.
     pub fn name(&self) -> &'static str {
         self.path.trim_start_matches('/')
     }
@@ -93,12 +93,12 @@ impl<Q: BoundedMessage, R: BoundedMessage> Method<Q, R> {
         Method { rpc, types: PhantomData }
     }
 
-    /// Its properties.
+    /// Returns the method's routing and authorization properties.
     pub fn rpc(self) -> Rpc {
         self.rpc
     }
 
-    /// Its HTTP path, `/package.Service/Method`.
+    /// Returns the method's HTTP path, `/package.Service/Method`.
     pub fn path(self) -> &'static str {
         self.rpc.path
     }
@@ -110,7 +110,7 @@ pub trait ScopedRequest {
     fn access_scope(&self) -> AccessScope;
 }
 
-/// The first message of an import.
+/// An import is authorized by the vault in its first message.
 impl ScopedRequest for crate::v1::ImportBegin {
     fn access_scope(&self) -> AccessScope {
         scope_of(self.namespace_id, Some(self.vault_id.unwrap_or_default()))
@@ -255,7 +255,7 @@ table! {
     BETWEEN_NODES: Receiver, WritesEachTime, Member;
 }
 
-// A constant for each method, and all of them.
+// Generated code: a constant for each method, and the list `ALL`.
 include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
 #[cfg(test)]

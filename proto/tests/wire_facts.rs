@@ -22,7 +22,7 @@ const OURS_FROM: i32 = 100;
 const LATER_FIELDS: [(&str, &str); 2] =
     [("BlockHeader", "block_hash"), ("CreateVaultRequest", "slug")];
 
-/// The public package, by name.
+/// Descriptors of the public package, indexed by name.
 #[derive(Default)]
 struct Package {
     messages: BTreeMap<String, DescriptorProto>,
@@ -64,7 +64,7 @@ fn section<'a>(facts: &'a Value, name: &str) -> &'a serde_json::Map<String, Valu
     section
 }
 
-/// A type's name as in the facts: without its package if that is ours.
+/// Formats a type name as the files in `facts/` do, omitting the `ledger.v1` package.
 fn short_name(full: &str) -> String {
     let name = full.strip_prefix('.').expect("resolved names begin with a dot");
     name.strip_prefix("ledger.v1.").unwrap_or(name).to_owned()
@@ -91,7 +91,7 @@ fn is_map(message: &DescriptorProto, field: &FieldDescriptorProto) -> bool {
     })
 }
 
-/// A field's type with its label, as in the facts.
+/// Formats a field's type and label as the files in `facts/` do.
 fn type_of(message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
     let name = scalar_name(field);
     if is_map(message, field) {

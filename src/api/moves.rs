@@ -142,7 +142,7 @@ impl Wanted {
             if vault == self.vaults[0] {
                 located.first_epoch = entity.owner_epoch;
             }
-            // An earlier attempt may have moved it.
+            // An earlier attempt may already have moved this vault.
             if entity.shard == self.shard {
                 continue;
             }

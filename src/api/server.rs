@@ -73,7 +73,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// Hard limit on the header list size. A list above `METADATA_BYTES_MAX` is rejected with a reason; one above this
 /// limit gets the transport's bare 431.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
-/// Requests in flight on one connection.
+/// Maximum number of concurrent requests on one connection.
 const STREAMS_PER_CONNECTION_MAX: u32 = limits::STREAMS_PER_CONNECTION_MAX as u32;
 /// Maximum connection age. Reconnecting spreads clients over newly added nodes.
 const CONNECTION_AGE: Duration = Duration::from_secs(30 * 60);
@@ -84,7 +84,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Largest message that is decoded. A forwarded request may contain fields that the client omitted, and so be slightly
 /// larger than the limit for clients.
 const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + 4096;
-/// Largest command of another node: a command and its envelope.
+/// Maximum size of a command sent by another node, including its envelope.
 const COMMAND_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// Timeout for receiving the message of a request without a deadline, and the maximum for any message.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_millis(DEADLINE_MS_DEFAULT);
@@ -94,10 +94,10 @@ const INTERNAL_PATHS: &str = "/ledger.internal.";
 const REFLECTION_PATHS: &str = "/grpc.reflection.";
 /// The only method that a removed node may still call.
 const LOOKUP_PATH: &str = "/ledger.internal.v1.Peer/LookupNode";
-/// The service for discovery and metadata replication.
+/// Path prefix of the internal service for discovery and metadata replication.
 const METADATA_PATHS: &str = "/ledger.internal.v1.Peer/";
-/// Grace period for expired tokens on that service, in seconds. A node that has not contacted any peer yet has only its
-/// own clock, which may be wrong.
+/// Grace period for expired tokens on the metadata replication service, in seconds. A node that has not contacted any
+/// peer yet has only its own clock, which may be wrong.
 const TOKEN_GRACE_S: u64 = 24 * 3600;
 /// Methods that non-members may call. Their messages carry their own authentication.
 const SELF_AUTHENTICATING_PATHS: [&str; 6] = [
@@ -453,7 +453,7 @@ impl ServiceRouter {
             .then(|| self.api.acquire_data_permit(DataStream::Bulk, Some(client)))
             .transpose()?;
         let ending = match path {
-            // Some of its writes may not have a response yet.
+            // Some writes on the stream may not have a response yet.
             WRITE_STREAM => Failure::OutcomeUnknown,
             _ => Failure::UnreadStream,
         };
@@ -481,7 +481,7 @@ fn arrival_time(timeout: Option<Duration>) -> Duration {
 /// The resources that an admitted request holds.
 struct Admitted {
     slot: RequestPermit,
-    /// Set for a streaming response.
+    /// Permit and read timeout of a streaming response; `None` for a unary one.
     stream: Option<StreamLimits>,
 }
 
@@ -500,9 +500,9 @@ impl Admitted {
 /// A request in progress, with its start time.
 struct MeasuredRequest {
     response: ResponseFuture,
-    /// `None` if the request was rejected before it reached a service.
+    /// Resources held by the request; `None` if it was rejected before it reached a service.
     admitted: Option<Admitted>,
-    /// Memory of its decoded message, in bytes.
+    /// Memory used by the decoded request message, in bytes.
     message_bytes: u64,
     started: Instant,
     duration: Histogram,

@@ -66,13 +66,14 @@ pub(super) enum DataStream {
 pub struct Api {
     pub(super) slot: Arc<NodeSlot>,
     pub(super) peers: Arc<PeerState>,
-    /// Initialized once the node belongs to a cluster.
+    /// Page token signer, initialized once the node belongs to a cluster.
     tokens: Arc<OnceLock<PageTokens>>,
     pub(super) queues: Arc<Queues>,
     pub(super) watches: StreamPermitPool,
-    /// Imports, exports and server reflection.
+    /// Stream permits for imports, exports and server reflection.
     bulk_streams: StreamPermitPool,
-    /// A separate pool: busy clients open write streams automatically, and must not lock out imports and exports.
+    /// Permits for write streams. Separate, because busy clients open them automatically and must not starve bulk
+    /// streams.
     write_streams: StreamPermitPool,
     pub(super) checks: Arc<Semaphore>,
     pub(super) snapshots: Arc<Semaphore>,
@@ -81,7 +82,7 @@ pub struct Api {
     pub(super) settings: Arc<RawConfig>,
     /// Whether authorization was enabled according to this node's last known state.
     pub(super) was_authorization_enabled: bool,
-    /// Which other nodes can be reached.
+    /// Cached result of probing which other nodes are reachable.
     pub(super) reached: SingleFlight<ReachedNodes>,
 }
 
@@ -136,7 +137,7 @@ impl Api {
         call: &Call,
         client: ClientAddress,
     ) -> Result<StreamPermit, Failure> {
-        // The forwarding node has counted it for its client.
+        // A forwarded stream was already counted against its client by the forwarding node.
         self.acquire_data_permit(kind, call.forwarder.is_none().then_some(client))
     }
 

@@ -19,7 +19,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 /// Inverse weight of the newest sample in the exponential moving average of sync latency.
 const SYNC_WEIGHT: u64 = 8;
 
-/// The latest measurements.
+/// Latest free space and sync latency measurements of the local disk.
 #[derive(Debug, Default)]
 pub struct DiskGauge {
     space: Mutex<DiskSpace>,
@@ -40,20 +40,20 @@ impl DiskGauge {
 
 /// Samples the disk, and publishes the results to the shards and to peers.
 pub struct DiskGuard {
-    /// This node.
+    /// ID of the local node.
     pub node: NodeId,
     /// The local shards, which are told which nodes are low on space.
     pub shards: ShardHandle,
     /// The store whose disk is sampled.
     pub store: Arc<Store>,
-    /// Reports of this node and its peers.
+    /// Disk status reports of this node and its peers.
     pub disks: Arc<PeerDisks>,
-    /// Holds the measurements.
+    /// Gauge to which the measurements are published.
     pub gauge: Arc<DiskGauge>,
 }
 
 impl DiskGuard {
-    /// Measures for as long as the node runs.
+    /// Samples the disk periodically until the node shuts down.
     pub async fn run(self: Arc<DiskGuard>) {
         let started = Instant::now();
         let (mut syncs, mut comparison) = (SyncTime::default(), SyncComparison::default());

@@ -36,12 +36,12 @@ pub enum Obstacle {
     FullDisk,
     /// A local vault is in quarantine. The code that detects this transfers its shard's leadership.
     Quarantine,
-    /// An operator asked this node to step down, which already transferred its leadership.
+    /// An operator requested a step-down, which has already transferred the node's leadership.
     SteppedDown,
 }
 
 impl Obstacle {
-    /// All reasons, with their metric labels.
+    /// All ineligibility reasons, with their metric labels.
     pub const NAMES: [(Obstacle, &'static str); 5] = [
         (Obstacle::Clock, "clock"),
         (Obstacle::SlowDisk, "slow_disk"),
@@ -60,17 +60,17 @@ impl Obstacle {
 pub struct Eligibility {
     /// The local shards, which are told whether this node is eligible.
     pub shards: ShardHandle,
-    /// The clocks of this node and its peers.
+    /// Clock readings of this node and its peers, for detecting skew.
     pub clocks: Arc<PeerClocks>,
     /// Maximum clock skew against a majority of nodes; zero disables the check.
     pub clock_skew_max: Duration,
-    /// The disks of this node and its peers.
+    /// Disk status reports of this node and its peers.
     pub disks: Arc<PeerDisks>,
     /// Measurements of this node's disk.
     pub gauge: Arc<DiskGauge>,
-    /// Provides the vaults in quarantine.
+    /// Signing services, which track the quarantined vaults.
     pub signing: Arc<SigningServices>,
-    /// Provides the nodes that were removed from the cluster.
+    /// Cached cluster metadata, used to identify removed nodes.
     pub directory: Arc<MetadataCache>,
     /// When the step-down that an operator requested expires.
     pub stepped_down_until: Mutex<Option<Instant>>,

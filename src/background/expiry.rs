@@ -39,7 +39,7 @@ const LIST_EVERY: Duration = Duration::from_secs(5);
 const COOLDOWN_FACTOR: u32 = 20;
 /// Key for a transaction that changes nothing: it names expiry time 0, and an entity that never expires is never due.
 const NO_KEY: &str = "_time";
-/// Limits of one step of a requested removal.
+/// Limits for one scan step of an on-demand removal.
 const STEP_LIMITS: StepLimits =
     StepLimits { rows_max: 20_000, bytes_max: 32 * 1024 * 1024, found_max: BATCH_MAX };
 /// Maximum number of tracked vaults. Above it, all are dropped and scanned again.
@@ -175,12 +175,12 @@ impl Pace {
     }
 }
 
-/// Result of a requested removal.
+/// Result of an on-demand removal of expired entities.
 #[derive(Debug)]
 pub struct Removal {
-    /// Entities that were expired according to the log, and removed.
+    /// Number of entities that were expired according to the log, and removed.
     pub removed: u64,
-    /// Why it is incomplete; `None` if everything was removed that had expired when it began.
+    /// Reason why the removal stopped early; `None` if it removed everything that had expired when it began.
     pub stopped: Option<StopReason>,
 }
 
@@ -231,7 +231,7 @@ impl Expiry {
         Some(self.clocks.agreed_ns()? / 1_000_000_000)
     }
 
-    /// Expired entities removed so far.
+    /// Returns the number of expired entities removed so far.
     pub fn removed(&self) -> u64 {
         self.removed.load(Ordering::Relaxed)
     }
@@ -242,7 +242,7 @@ impl Expiry {
         if interval.is_zero() {
             return;
         }
-        // Expired entities are kept this long for readers that ask for them.
+        // Expired entities are kept this long for readers that request them.
         let pause = interval.min(PAUSE_MAX);
         let kept_s = interval.as_secs() + u64::from(interval.subsec_nanos() > 0);
         let mut listed: Option<Instant> = None;

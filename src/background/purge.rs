@@ -59,7 +59,7 @@ impl PurgeStats {
 /// Result of a scan of the vaults' rows.
 #[derive(Debug, Default)]
 struct PurgeScan {
-    /// Deleted vaults that are not purged yet.
+    /// Number of deleted vaults that are not purged yet.
     awaiting: u64,
     /// Deleted vaults in this node's shards whose retention has passed, up to the limit per scan.
     due: Vec<(VaultRef, VaultRow)>,
@@ -129,19 +129,19 @@ fn pause(retention: Option<Duration>, took: Duration) -> Duration {
 
 /// Purges deleted vaults, and resets block times that ran ahead.
 pub struct Purger {
-    /// This node's shards.
+    /// Access to the local shards.
     pub access: ClusterAccess,
-    /// Provides the time on which a majority of clocks agrees.
+    /// Peer clock readings, which give the time on which a majority agrees.
     pub clocks: Arc<PeerClocks>,
     /// The store in which disk space is reclaimed.
     pub store: Arc<Store>,
-    /// Snapshots, which must not outlive their vaults.
+    /// Vault snapshot files, which are deleted when their vault is purged.
     pub snapshots: Arc<VaultSnapshots>,
-    /// Writes the blocks that reset a vault's time.
+    /// Expiry service, which writes the blocks that reset a vault's block time.
     pub expiry: Arc<Expiry>,
     /// How long the data of a deleted vault is kept; `None` keeps it forever.
     pub retention: Option<Duration>,
-    /// Counts for metrics.
+    /// Purge counters exported as metrics.
     pub stats: Arc<PurgeStats>,
 }
 

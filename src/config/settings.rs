@@ -31,13 +31,13 @@ use super::{ConfigError, Machine, RawConfig};
 /// A setting, as documented for users.
 #[derive(Debug)]
 pub struct Setting {
-    /// Environment variable.
+    /// Name of the setting's environment variable.
     pub env: &'static str,
     /// Command-line flag without dashes; with underscores instead of dashes it is the TOML key.
     pub flag: &'static str,
-    /// Default value.
+    /// Value used when the setting is not configured.
     pub default: DefaultValue,
-    /// Description.
+    /// User-facing description of the setting.
     pub doc: &'static str,
 }
 

@@ -18,15 +18,16 @@ const PROBE_AGE_MAX: Duration = Duration::from_secs(30);
 /// How often the log's thread is sent a liveness probe.
 pub const LIVENESS_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The check of the replicas that this node should have. A node that fails only this check still serves.
+/// Name of the check that this node has all its assigned replicas. A node that fails only this check still serves.
 pub const REPLICAS: &str = "replicas";
-/// The check of recent contact with a quorum of `_system`. A node that fails only this check still serves eventual reads.
+/// Name of the check for recent contact with a quorum of `_system`. A node that fails only this check still serves
+/// eventual reads.
 pub const QUORUM: &str = "quorum";
 
-/// One line of a probe's report.
+/// Result of one liveness or readiness check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Check {
-    /// What was checked.
+    /// Name of the check.
     pub name: &'static str,
     /// Why the check failed, if it did.
     pub failure: Option<String>,
@@ -123,7 +124,7 @@ impl NodeSlot {
     }
 }
 
-/// The node must have a copy of the cluster metadata, and know whether authorization is enabled.
+/// Returns why the metadata check fails: the node must have the metadata and know whether authorization is enabled.
 fn directory_failure(context: &NodeContext) -> Option<String> {
     let copy = &context.directory.copy;
     if !copy.is_settled() {

@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_and_codes_are_the_published_table() {
+    fn reasons_and_codes_match_published_table() {
         let (vault, namespace) = (VaultRef::new(1, 2), NamespaceId(1));
         let (identity, permission) = ("plaintext".to_owned(), Permission::Write);
         let not_permitted = Failure::NotPermitted { identity, permission, scope: None };

@@ -18,7 +18,7 @@ const LINE_BYTES_MAX: usize = 16 << 10;
 /// Number of lines that a reader copies per lock acquisition.
 const STEP: usize = 1_024;
 
-/// The log of this process.
+/// In-memory log buffer of this process.
 pub static PROCESS_LOG: LazyLock<LogMemory> = LazyLock::new(|| LogMemory::new(KEPT_BYTES_MAX));
 
 /// A line of the log.
@@ -26,7 +26,7 @@ pub static PROCESS_LOG: LazyLock<LogMemory> = LazyLock::new(|| LogMemory::new(KE
 pub struct KeptLine {
     /// Sequence number, counted from 1 since the process started.
     pub number: u64,
-    /// When it was written, Unix nanoseconds.
+    /// Time at which the line was logged, in Unix nanoseconds.
     pub unix_ns: u64,
     /// Log level.
     pub level: Level,
@@ -37,21 +37,21 @@ pub struct KeptLine {
 /// Selects the lines to read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LineFilter {
-    /// Only lines after this sequence number. A number that was not reached yet is from an earlier process, and counts
-    /// as 0.
+    /// Selects lines after this sequence number. A number that was not reached yet is from an earlier process, and
+    /// counts as 0.
     pub after: u64,
-    /// Only lines from this time on, Unix nanoseconds.
+    /// Selects lines logged at or after this time, in Unix nanoseconds.
     pub from_unix_ns: u64,
-    /// Only lines of at least this severity.
+    /// Minimum severity of the selected lines.
     pub level_min: Level,
-    /// Only lines that contain this text, ignoring case.
+    /// Text that the selected lines must contain, ignoring case.
     pub contains: String,
 }
 
 /// One page of matching lines.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LinePage {
-    /// The lines, oldest first.
+    /// Matching log lines, oldest first.
     pub lines: Vec<Arc<KeptLine>>,
     /// Sequence number of the last line that was examined.
     pub last_number: u64,

@@ -20,7 +20,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The output of this process's log.
 static PROCESS_OUTPUT: OnceLock<LogOutput> = OnceLock::new();
 
-/// Lines that could not be written.
+/// Counter of log lines that were dropped.
 pub static LINES_LOST: LazyLock<IntCounter> = LazyLock::new(|| {
     let help = "Log lines that were dropped because they could not be written.";
     IntCounter::new("ledger_log_lines_dropped_total", help).expect("the name is legal")
@@ -28,11 +28,11 @@ pub static LINES_LOST: LazyLock<IntCounter> = LazyLock::new(|| {
 
 enum Message {
     Line(Vec<u8>),
-    /// Acknowledged once all earlier lines were written or dropped.
+    /// Flush request, acknowledged once all earlier lines were written or dropped.
     Flush(Sender<()>),
 }
 
-/// The log of this process, which goes to standard error. Errors: the system cannot start a thread.
+/// Starts the process's log output to standard error. Fails if the writer thread cannot be spawned.
 pub fn standard_error() -> io::Result<LogOutput> {
     let output = LogOutput::start(io::stderr())?;
     Ok(PROCESS_OUTPUT.get_or_init(|| output).clone())
@@ -45,7 +45,7 @@ pub fn flush() {
     }
 }
 
-/// The sending side; clones can be used from any thread.
+/// Handle that queues lines for the log writer thread. Clones can be used from any thread.
 #[derive(Clone, Debug)]
 pub struct LogOutput {
     queue: Sender<Message>,

@@ -28,7 +28,7 @@ const SHARDS_NAMED_MAX: usize = 8;
 /// The latest check of this node's replicas.
 #[derive(Debug, Default)]
 pub struct Readiness {
-    /// `None` before the first check.
+    /// Latest readiness report; `None` before the first check.
     outcome: Mutex<Option<ReadinessReport>>,
     /// The monotonic time at which the last contact with a quorum of `_system` expires.
     quorum_expiry_ms: AtomicU64,
@@ -92,9 +92,9 @@ fn named(outcome: &ReadinessReport) -> String {
 
 /// Checks this node's replicas.
 pub struct ReadinessCheck {
-    /// This node.
+    /// ID of the local node.
     pub node: NodeId,
-    /// The local replicas.
+    /// Handle to the local replicas.
     pub shards: ShardHandle,
     /// The metadata, which lists the replicas that this node should have.
     pub directory: Arc<Directory>,
@@ -104,7 +104,7 @@ pub struct ReadinessCheck {
     pub wait: Duration,
     /// When the node began to serve.
     pub started: Instant,
-    /// Holds the result.
+    /// Shared state to which each check publishes its result.
     pub readiness: Arc<Readiness>,
 }
 

@@ -17,7 +17,7 @@ pub struct StopSignals {
 }
 
 impl StopSignals {
-    /// Must be called inside a runtime.
+    /// Installs the signal handlers. Must be called inside a Tokio runtime.
     pub fn listen() -> StopSignals {
         let (terminate, interrupt) =
             (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));

@@ -71,7 +71,7 @@ impl Admission {
         permit
     }
 
-    /// Operations per second; 0 for no limit.
+    /// Returns the per-namespace rate limit in operations per second; 0 means unlimited.
     pub fn per_second(&self) -> u64 {
         self.per_second
     }
@@ -118,7 +118,7 @@ impl Admission {
         self.refused.fetch_add(is_refused.into(), Ordering::Relaxed);
     }
 
-    /// `None` if there is no limit.
+    /// Runs a closure on the namespace's token bucket. Returns `None` if there is no rate limit.
     fn with_bucket<T>(
         &self,
         namespace: NamespaceId,

@@ -15,7 +15,7 @@ const SLOTS_MIN: usize = 4;
 
 type Namespaces = Arc<Mutex<HashMap<NamespaceId, Arc<Semaphore>>>>;
 
-/// The slots of a node.
+/// Limits the number of concurrent historical reads on a node.
 #[derive(Debug)]
 pub struct HistoricalReadLimiter {
     slots: Arc<Semaphore>,
@@ -60,7 +60,7 @@ impl HistoricalReadLimiter {
 pub struct HistoricalReadPermit {
     namespaces: Namespaces,
     namespace: NamespaceId,
-    /// `None` only while this is dropped.
+    /// The namespace's semaphore; `None` only during drop.
     queue: Option<Arc<Semaphore>>,
     permits: (Option<OwnedSemaphorePermit>, Option<OwnedSemaphorePermit>),
 }

@@ -29,7 +29,7 @@ pub struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// A full bucket.
+    /// Creates a full bucket.
     pub fn new(now: Instant) -> TokenBucket {
         TokenBucket { full_at: now }
     }

@@ -85,16 +85,16 @@ pub(crate) struct RequestBody {
     held: HeldMemory,
     arrival: Arrival,
     partial: PartialMessage,
-    /// Set if the messages have checksums.
+    /// Checksum verifier; `None` if the messages have no checksums.
     check: Option<ChecksumCheck>,
     /// Data withheld until its last message is complete and checked.
     unchecked: VecDeque<Bytes>,
-    /// Set while a timeout is running.
+    /// Timer of the receive timeout, while one is running.
     timeout_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl RequestBody {
-    /// Counts the bytes of `inner`. The request has already reserved its minimum.
+    /// Wraps a request body to account for its memory. The request has already reserved its minimum.
     pub(crate) fn new(inner: Body, permit: &RequestPermit, arrival: Arrival) -> RequestBody {
         let (held, partial) = (permit.held().another(0), PartialMessage::default());
         let (check, unchecked) = (None, VecDeque::new());
@@ -217,7 +217,7 @@ pub(crate) struct MeteredResponseBody {
 }
 
 impl MeteredResponseBody {
-    /// Counts the bytes of `inner`.
+    /// Wraps a response body to account for its memory.
     pub(crate) fn new(inner: Body, permit: RequestPermit) -> MeteredResponseBody {
         MeteredResponseBody { inner, permit, is_over: false }
     }

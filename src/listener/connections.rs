@@ -29,9 +29,9 @@ const SCAN_MAX: usize = 64;
 /// Connection limits of a listener.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConnectionLimits {
-    /// In total.
+    /// Maximum number of connections in total.
     pub total: usize,
-    /// Per address; IPv6 addresses count per network, since a single machine can have a whole one.
+    /// Maximum connections per address. IPv6 addresses count per network, since one machine can have a whole one.
     pub per_address: usize,
 }
 
@@ -48,7 +48,7 @@ pub struct Connections {
 
 #[derive(Debug, Default)]
 struct Table {
-    /// By arrival.
+    /// Open connections, keyed by arrival order.
     callers: BTreeMap<u64, Arc<Caller>>,
     by_address: HashMap<IpAddr, usize>,
     /// Where the next scan for an idle connection begins.
@@ -59,7 +59,7 @@ struct Table {
 type JoinedCaller = (Arc<Caller>, oneshot::Receiver<()>);
 
 impl Connections {
-    /// An empty table.
+    /// Creates an empty connection table.
     pub fn new(
         limits: ConnectionLimits,
         memory: MemoryLimits,

@@ -24,7 +24,7 @@ use crate::error::Failure;
 
 /// The permit and read timeout of a response stream.
 pub(crate) struct StreamLimits {
-    /// Its permit, if no handler holds one.
+    /// The stream's permit, unless a handler holds it.
     pub(crate) permit: Option<StreamPermit>,
     /// The error with which the stream ends on timeout.
     pub(crate) ending: Failure,
@@ -41,7 +41,7 @@ pub(crate) struct ReadTimeoutBody {
 }
 
 struct Shared {
-    /// `None` after the timeout.
+    /// Response body and stream permit; `None` after the timeout.
     responses: Option<(MeteredResponseBody, Option<StreamPermit>)>,
     /// Since when a response has been waiting for the client.
     waits_since: Option<Instant>,
@@ -157,7 +157,7 @@ mod tests {
         assert!(!sender.is_closed());
         sender.send(Bytes::from_static(b"an answer")).await.unwrap();
         assert!(next(&mut body).await.unwrap().is_data());
-        // It stops polling, and everything behind the stream is released.
+        // The client stops polling, so the stream's resources are released.
         sender.closed().await;
         assert_eq!((held(), ended.get()), (0, 1));
         let trailers = next(&mut body).await.unwrap().into_trailers().unwrap();

@@ -26,7 +26,7 @@ pub(crate) struct MeteredResponse<T> {
 /// The sending end of a response stream.
 pub(crate) struct ResponseSender<T> {
     sender: mpsc::Sender<MeteredResponse<T>>,
-    /// Holds no bytes itself; each response reserves its own on the same connection.
+    /// Empty reservation on the client's connection, from which each response reserves its own memory.
     memory: Option<HeldMemory>,
 }
 

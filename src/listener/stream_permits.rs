@@ -104,7 +104,7 @@ impl Drop for StreamPermit {
     }
 }
 
-/// Responses streamed to one client.
+/// A boxed stream of responses to one client.
 pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Makes the stream hold its permit until it is dropped.

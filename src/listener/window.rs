@@ -12,7 +12,7 @@ use super::connections::{Caller, HeldMemory, Side};
 pub(crate) struct Window {
     writes: usize,
     bytes: usize,
-    /// The same bytes, counted for the stream's connection.
+    /// Reservation that charges the in-flight bytes to the stream's connection.
     memory: Option<HeldMemory>,
 }
 

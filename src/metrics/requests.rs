@@ -27,7 +27,7 @@ const OTHER_METHOD: &str = "other";
 /// Counters of the slots for one kind of stream.
 #[derive(Clone, Debug)]
 pub struct StreamSlotMetrics {
-    /// Slots in use.
+    /// Number of stream slots in use.
     pub open: IntGauge,
     /// Streams rejected because no slot was free.
     pub refused: IntCounter,
@@ -49,9 +49,9 @@ pub struct RequestMetrics {
     pub slow_watches: IntCounter,
     /// Streams that this node ended because the client neither sent nor read anything.
     pub idle_streams: IntCounter,
-    /// The gRPC listener.
+    /// Metrics of the gRPC listener.
     pub grpc: ListenerMetrics,
-    /// The HTTP listener.
+    /// Metrics of the HTTP listener.
     pub http: ListenerMetrics,
     certificate_expiry: IntGaugeVec,
 }

@@ -341,11 +341,11 @@ fn driver_config(config: &Config) -> DriverConfig {
             lease_ms: if config.lease_reads { ledger_shard::LEASE_MS } else { 0 },
             // Nodes act on their cached metadata: a new vault is unusable until its shard's leader has learned of it.
             prompt_shard: Some(ShardId::SYSTEM),
-            // One second at the default tick.
+            // Quiesce after one second at the default tick interval.
             quiesce_ticks: Some(20),
             log_entries_max: config.raft_log_entries_max,
             log_bytes_max: config.raft_log_bytes_max,
-            // Until the cluster metadata has been read.
+            // The minimum level applies until the cluster metadata has been read.
             feature_level: FEATURE_LEVEL_MIN,
             known_level: feature_level::known(),
             ..CoreConfig::default()

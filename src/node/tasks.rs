@@ -147,7 +147,7 @@ async fn learn_leaders(access: ClusterAccess, followers: BlockFollowers) {
             shards.refresh();
         }
         let suspected = access.leaders.take_suspected();
-        // A request has failed at the leader, which a quiesced replica would otherwise keep naming.
+        // A request to the leader failed. Wake the quiesced replica, or it would keep reporting that leader.
         suspected.iter().for_each(|shard| shards.wake(*shard));
         for shard in shards.take_leader_changes().into_iter().chain(suspected) {
             if let Some((_, term, leader)) = shards.leader(shard) {

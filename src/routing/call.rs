@@ -128,12 +128,12 @@ impl Call {
         }
     }
 
-    /// The same call with another deadline, for one of the requests of a stream.
+    /// Returns a copy of this call with another deadline, for one request of a stream.
     pub(crate) fn until(&self, deadline: Deadline) -> Call {
         Call { deadline, ..self.clone() }
     }
 
-    /// The same call as this node's own request, which may be forwarded.
+    /// Returns a copy of this call that counts as this node's own request, and so may be forwarded.
     pub(crate) fn as_internal(&self) -> Call {
         Call {
             is_forwarded: false,

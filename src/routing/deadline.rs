@@ -49,7 +49,7 @@ impl Deadline {
         Ok(Deadline(now + timeout - MARGIN_MAX.min(timeout / 8)))
     }
 
-    /// A deadline that the node sets itself.
+    /// Creates a deadline `time` from now, for requests that the node makes itself.
     pub(crate) fn within(time: Duration) -> Deadline {
         Deadline(Instant::now() + time)
     }

@@ -30,7 +30,7 @@ pub(crate) struct RemoteNode {
 
 /// The routes tried for one request.
 pub(crate) struct RouteAttempts {
-    /// How many were tried before the current one.
+    /// Number of routes tried before the current one.
     pub(crate) before: u32,
     /// How often the request has waited for a vault that was moving.
     pub(super) waits: u32,
@@ -38,7 +38,7 @@ pub(crate) struct RouteAttempts {
 }
 
 impl RouteAttempts {
-    /// The first attempt begins now.
+    /// Starts tracking the attempts of a new request.
     pub(crate) fn begin() -> RouteAttempts {
         RouteAttempts { before: 0, waits: 0, begun: Instant::now() }
     }
@@ -47,9 +47,9 @@ impl RouteAttempts {
 /// Where a request is executed.
 #[derive(Debug)]
 pub(crate) enum Destination {
-    /// On this node, for this owner.
+    /// Execute on this node, under the given vault owner.
     Local(Owner),
-    /// On another node.
+    /// Forward to another node.
     Remote(RemoteNode),
 }
 
@@ -119,8 +119,8 @@ impl Call {
                     return Err(Failure::NotLeader { shard, leader: None });
                 }
                 if reach == Reach::AnyReplica && !context.shards.is_readable(shard) {
-                    // As if there were no local replica: it has no valid state of the shard before its first snapshot,
-                    // nor while one is installed.
+                    // Route as if there were no local replica: it has no valid state of the shard before its first
+                    // snapshot, nor while one is installed.
                     return self.try_resolve(&RouteRequest { reach: Reach::Leader, ..*request });
                 }
                 Ok(Destination::Local(Owner { vault, shard, epoch: owner_epoch }))

@@ -144,7 +144,7 @@ impl Call {
             Some(_) => Failure::Forwarded(status),
             None if was_never_sent(&status) => {
                 self.context.leaders.suspect(shard, leader.node);
-                // Not reachable from here, but perhaps from the client.
+                // The leader is unreachable from this node, but the client may be able to reach it.
                 self.not_leader(shard, Some(leader))
             }
             None if status.code() == Code::Unimplemented => Failure::Forwarded(status),
@@ -303,7 +303,7 @@ fn malformed_address() -> Failure {
     Failure::not_ready("a node's address is malformed")
 }
 
-/// A client for one call.
+/// Creates a gRPC client for one forwarded call.
 async fn connect(
     channel: NodeChannel,
     path: &'static str,

@@ -21,7 +21,7 @@ use crate::error::Failure;
 use crate::listener::connections::Caller;
 use crate::transport::forwarding_proof::MEMBER;
 
-/// Request metadata: the forwarding node has checked what its client may do.
+/// Request header that states that the forwarding node has authorized its client.
 pub(super) const CHECKED: &str = "ledger-access-checked";
 /// Kinds of metadata that clients need to verify responses.
 const VERIFIED_KINDS: [&str; 6] = ["cluster", "bundle", "node", "recovery", "shard", "vault"];
@@ -69,7 +69,7 @@ impl Permit {
         extensions.get::<Permit>().cloned()
     }
 
-    /// The same sender with another permission.
+    /// Returns a permit for the same sender with a different permission.
     pub(crate) fn with(&self, permission: Permission) -> Permit {
         Permit { permission, ..self.clone() }
     }

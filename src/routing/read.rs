@@ -23,12 +23,12 @@ use crate::shards::{await_applied, read_index};
 /// How long a request waits for a permit to read an earlier height.
 const PERMIT_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Where a read is served. For `Here`, all conditions on freshness and ownership hold already.
+/// Where a read is served. For `Local`, the freshness and ownership checks have already passed.
 #[derive(Debug)]
 pub(crate) enum ReadDestination {
-    /// From this node's rows, with the vault's row as it was checked.
+    /// Serve from local state, with the vault row that was checked.
     Local(Owner, Box<VaultRow>),
-    /// By the shard's leader.
+    /// Forward to the shard's leader.
     Remote(RemoteNode),
 }
 
@@ -124,8 +124,8 @@ impl Call {
         }
     }
 
-    /// Decides where a read of the vault is served. When this returns `Here`, the barrier of a linearizable read has
-    /// passed, and the vault's row belongs to the expected owner. An eventual read never waits for a vault that moves.
+    /// Decides where a read of the vault is served. When this returns `Local`, the barrier of a linearizable read has
+    /// passed, and the vault's row belongs to the expected owner. An eventual read never waits for a vault move.
     pub(crate) async fn read_destination(
         &self,
         vault: VaultRef,

@@ -139,7 +139,7 @@ impl Call {
         let request = RouteRequest { forwarded: false, ..request };
         let revision = match self.resolve(&request).await? {
             Destination::Local(_) => match self.local_row(VaultRef::SYSTEM) {
-                // It has no block yet.
+                // `_system` has no block yet.
                 Err(Failure::WrongShard { .. }) => 0,
                 row => row?.height,
             },

@@ -83,7 +83,7 @@ impl BlockListener for BlockFeed {
 pub struct TipWatch {
     feed: Arc<BlockFeed>,
     vault: VaultRef,
-    /// `None` only while this is dropped.
+    /// Receiver of the vault's tip height; `None` only during drop.
     tip: Option<watch::Receiver<u64>>,
 }
 

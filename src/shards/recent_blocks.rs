@@ -17,7 +17,7 @@ pub struct RecentBlocks {
 }
 
 impl RecentBlocks {
-    /// The blocks, newest first.
+    /// Returns the recent blocks, newest first.
     pub fn newest(&self) -> Vec<NewBlock> {
         self.blocks.lock().iter().rev().copied().collect()
     }

@@ -1,7 +1,7 @@
 //! Quorum contact of the local copy of a vault, for streams that must not outlive it.
 //!
-//! The rule is in [`ledger_shard::quorum_contact`]. This adds that a vault can move between shards: only the contact of
-//! its current owner counts, and a shard that has released the vault says nothing about it.
+//! [`ledger_shard::quorum_contact`] defines when a replica has recently heard from a quorum. This module accounts for
+//! vault moves: only the contact of the vault's current owner counts, not that of a shard that has released it.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub struct VaultContact {
     shards: ShardHandle,
     /// The vault's owner at the last check.
     shard: ShardId,
-    /// The contact that covers the row of the last check.
+    /// Monotonic time of the quorum contact that was confirmed before the last check read the vault's row.
     confirmed_ms: Option<u64>,
     monitor: ContactMonitor,
 }
@@ -32,13 +32,13 @@ impl VaultContact {
         VaultContact { shards: shards.clone(), shard, confirmed_ms: None, monitor }
     }
 
-    /// Probes if that is due, and returns the vault's row. Must be called again within [`VaultContact::check_interval`].
-    /// Errors: those of `read_row`; contact is lost.
+    /// Probes the quorum if a probe is due, and returns the vault's row. Must be called again within
+    /// [`VaultContact::check_interval`]. Errors if `read_row` fails or quorum contact is lost.
     pub fn check(
         &mut self,
         read_row: impl Fn() -> Result<VaultRow, Failure>,
     ) -> Result<VaultRow, Failure> {
-        // Before the row is read, so that the row includes everything that the contact covers.
+        // Probe before reading the row, so that the row includes everything that the contact covers.
         let confirmed_ms = self.shards.probe_quorum(self.shard);
         let row = read_row()?;
         self.confirmed_ms = confirmed_ms.filter(|_| row.owner == self.shard && !row.is_released);
@@ -54,7 +54,7 @@ impl VaultContact {
         self.state() == ContactState::Fresh
     }
 
-    /// Waits until contact is fresh, and returns the row. Errors: those of `read_row`; it is not fresh within `time_max`.
+    /// Waits for recent quorum contact, and returns the vault's row. Errors if `read_row` fails or `time_max` elapses.
     pub async fn wait_fresh(
         &mut self,
         time_max: Duration,

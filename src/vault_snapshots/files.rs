@@ -85,7 +85,7 @@ impl Files {
         if free < min { Err(VaultSnapshotError::DiskSpace { free, min }) } else { Ok(()) }
     }
 
-    /// The error for a failed write; a full disk has its own.
+    /// Converts a write error, with a distinct error for a full disk.
     fn write_failed(&self, path: &Path, error: io::Error) -> VaultSnapshotError {
         let is_full = error.kind() == io::ErrorKind::StorageFull;
         match self.check_room() {
@@ -116,7 +116,7 @@ impl Files {
         let made = made.map_err(|error| self.write_failed(&manifest_path, error))?;
         file.commit().map_err(failed("commit", &path))?;
         if let Err(error) = made.commit() {
-            // Without a manifest it does not count as a snapshot.
+            // Without a manifest, the file does not count as a snapshot.
             let _ = fs::remove_file(&path);
             return Err(failed("commit", &manifest_path)(error));
         }
@@ -139,7 +139,7 @@ impl Files {
         Ok(count)
     }
 
-    /// Removes everything of the given vaults, and returns those that had files.
+    /// Removes all snapshot files of the given vaults, and returns the vaults that had any.
     pub(super) fn remove_vaults(
         &self,
         is_to_go: &dyn Fn(VaultRef) -> bool,

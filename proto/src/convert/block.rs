@@ -103,7 +103,7 @@ pub fn wire_block(
     })
 }
 
-/// The announcement of a block.
+/// Builds the `BlockAnnouncement` that watches send for a block.
 pub fn wire_announcement(header: &BlockHeader) -> v1::BlockAnnouncement {
     v1::BlockAnnouncement {
         namespace_id: Some(header.vault.namespace.into()),

@@ -16,7 +16,7 @@ const HEARTBEAT_MS_DEFAULT: u32 = 10_000;
 const HEARTBEAT_MS_MIN: u64 = 1_000;
 const HEARTBEAT_MS_MAX: u64 = 60_000;
 
-/// The filters of a watch.
+/// Filters that select which changes a watch reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeSelection {
     filters: Vec<(Of, Option<String>)>,

@@ -12,26 +12,26 @@ const SIGNATURE_BYTES: usize = 64;
 /// A node's request to cosign a state that it has computed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CosignInput {
-    /// The cluster of the requesting node.
+    /// Cluster ID of the requesting node.
     pub cluster: ClusterId,
-    /// The requesting node's data directory.
+    /// Store ID of the requesting node, which identifies its data directory.
     pub store: StoreId,
     /// The shard that owns the vault.
     pub shard: ShardId,
-    /// The vault.
+    /// Vault whose block log is to be cosigned.
     pub vault: VaultRef,
-    /// The epoch in the origin of its log.
+    /// Epoch of the vault's block log, as it appears in the checkpoint's origin line.
     pub log_epoch: u64,
     /// Number of blocks in the log; at least one.
     pub size: u64,
-    /// The log's root.
+    /// Merkle root of the block log at `size`.
     pub root: Digest,
 }
 
 impl TryFrom<internal::CosignRequest> for CosignInput {
     type Error = ConvertError;
 
-    /// Errors: an ID or root of the wrong length, or an empty log.
+    /// Validates a cosign request. Fails if an ID or the root has the wrong length, or if the log is empty.
     fn try_from(wire: internal::CosignRequest) -> Result<CosignInput, ConvertError> {
         let cluster = peers::known_cluster("cluster_id", &wire.cluster_id)?;
         let store = peers::store("store_id", &wire.store_id)?;

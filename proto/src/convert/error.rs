@@ -9,12 +9,12 @@ use thiserror::Error;
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum ConvertError {
-    /// The field must be set.
+    /// A required field is not set.
     #[error("{field} is missing")]
     Missing { field: &'static str },
     #[error("{field} is {value} and must not be negative")]
     Negative { field: &'static str, value: i64 },
-    /// The text is empty, too long, or has an invalid character.
+    /// A string field is empty, too long, or has an invalid character.
     #[error(transparent)]
     Invalid(#[from] InvalidInput),
     #[error("{field} has {len} bytes and must have {expected}")]
@@ -89,7 +89,7 @@ impl ConvertError {
         }
     }
 
-    /// The same error, attributed to item `index` of `list`.
+    /// Wraps this error with its position: item `index` of `list`.
     fn of_item(self, list: &'static str, index: usize) -> ConvertError {
         ConvertError::Item { list, index, source: Box::new(self) }
     }

@@ -8,7 +8,7 @@ use super::writes::operation;
 use crate::v1;
 use crate::v1::operation::Op;
 
-/// Names of the fields with items.
+/// Field paths of an import chunk's item lists, for error messages.
 const ENTITIES: &str = "chunk.entities";
 const RELATIONSHIPS: &str = "chunk.relationships";
 

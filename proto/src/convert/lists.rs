@@ -22,7 +22,7 @@ pub enum ListSelector {
     /// Relationships of one resource.
     Resource {
         resource: String,
-        /// Only this relation.
+        /// If set, restricts the list to this relation.
         relation: Option<String>,
     },
     /// Relationships of all resources of one type: the part of the name before its first colon.
@@ -30,7 +30,7 @@ pub enum ListSelector {
     /// Relationships of one subject.
     Subject {
         subject: String,
-        /// Only on this resource.
+        /// If set, restricts the list to this resource.
         resource: Option<String>,
     },
 }

@@ -10,7 +10,7 @@ use crate::v1;
 
 /// The only region. Published clients give it to everything that has no region of its own.
 pub const REGION: &str = "global";
-/// Name of the field with an organization.
+/// Name of the request field that holds the organization ID.
 const SLUG: &str = "slug";
 /// The highest ID that fits the signed integers of other messages.
 const SLUG_MAX: u64 = i64::MAX.unsigned_abs();
@@ -18,16 +18,16 @@ const SLUG_MAX: u64 = i64::MAX.unsigned_abs();
 /// A request for a new organization.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewOrganization {
-    /// Its ID, if the caller chose it.
+    /// Namespace ID of the new organization, if the caller chose one.
     pub id: Option<NamespaceId>,
-    /// Its name.
+    /// Name of the new organization.
     pub name: String,
 }
 
 impl TryFrom<&v1::CreateOrganizationRequest> for NewOrganization {
     type Error = ConvertError;
 
-    /// Errors: an invalid name, a slug out of range, or an unsupported region or tier.
+    /// Validates the request. Fails on an invalid name, a slug out of range, or an unsupported region or tier.
     fn try_from(wire: &v1::CreateOrganizationRequest) -> Result<NewOrganization, ConvertError> {
         region(&wire.region)?;
         let tier = wire.tier.unwrap_or_default();
@@ -138,7 +138,7 @@ mod tests {
         Some(v1::OrganizationSlug { slug })
     }
 
-    /// What the published SDK sends.
+    /// Builds a `CreateOrganizationRequest` as the published SDK sends it.
     fn request() -> v1::CreateOrganizationRequest {
         v1::CreateOrganizationRequest {
             name: "acme".to_owned(),

@@ -33,7 +33,7 @@ pub fn public_key(field: &'static str, bytes: &[u8]) -> Result<[u8; 32], Convert
     fixed(field, bytes)
 }
 
-/// Reads the lane of a stream's first message. Errors: none, or an unknown one.
+/// Reads the lane (traffic class) from a peer stream's first message. Fails if it is unset or unknown.
 pub fn lane(wire: i32) -> Result<internal::Lane, ConvertError> {
     match internal::Lane::try_from(wire) {
         Ok(internal::Lane::Unspecified) => Err(ConvertError::Missing { field: "lane" }),

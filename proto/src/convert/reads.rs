@@ -14,10 +14,10 @@ const KEYS: &str = "keys";
 /// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Consistency {
-    /// The state that any replica has applied.
+    /// Reads the applied state of any replica, which may be stale.
     #[default]
     Eventual,
-    /// Every write acknowledged before the request was sent.
+    /// Observes every write that was acknowledged before the request was sent.
     Linearizable,
 }
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_counted_and_named() {
+    fn batch_keys_are_bounded_and_errors_name_the_key() {
         assert_eq!(keys(vec![]), Err(ConvertError::NoItems { field: "keys" }));
         let many = vec!["k".to_owned(); KEYS_PER_READ_MAX + 1];
         let error = ConvertError::TooMany { field: "keys", count: 1001, max: 1000 };

@@ -9,31 +9,31 @@ use crate::internal;
 
 /// Maximum size of a file chunk in one message.
 pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
-/// Maximum number of snapshots in one hold request.
+/// Maximum number of snapshots that one `HoldRequest` may ask the sender to retain.
 pub const HELD_MAX: usize = 1024;
 const SNAPSHOT_ID_BYTES: usize = 16;
 
 /// A node's request for a snapshot's files, from a given position on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FetchInput {
-    /// The cluster of the requesting node.
+    /// Cluster ID of the requesting node.
     pub cluster: ClusterId,
-    /// The requesting node.
+    /// ID of the requesting node.
     pub node: NodeId,
-    /// Its data directory.
+    /// Store ID of the requesting node, which identifies its data directory.
     pub store: StoreId,
-    /// The snapshot.
+    /// ID of the snapshot to fetch.
     pub snapshot: [u8; SNAPSHOT_ID_BYTES],
-    /// The first requested file, from 0.
+    /// Zero-based index of the first file to send.
     pub file: u32,
-    /// The position to start at in that file, in bytes.
+    /// Byte offset in the first file at which the transfer starts.
     pub offset: u64,
 }
 
 impl TryFrom<internal::FetchRequest> for FetchInput {
     type Error = ConvertError;
 
-    /// Errors: an ID that is missing or not 16 bytes long, or no node.
+    /// Validates a fetch request. Fails if an ID is missing or not 16 bytes long, or if the node is unset.
     fn try_from(wire: internal::FetchRequest) -> Result<FetchInput, ConvertError> {
         let (cluster, node, store) = asking(&wire.cluster_id, wire.node_id, &wire.store_id)?;
         let snapshot = snapshot_id("snapshot_id", &wire.snapshot_id)?;
@@ -55,23 +55,23 @@ impl From<FetchInput> for internal::FetchRequest {
     }
 }
 
-/// The snapshots that a node still needs.
+/// A request to retain the snapshots that the requesting node still needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HoldInput {
-    /// The cluster of the requesting node.
+    /// Cluster ID of the requesting node.
     pub cluster: ClusterId,
-    /// The requesting node.
+    /// ID of the requesting node.
     pub node: NodeId,
-    /// Its data directory.
+    /// Store ID of the requesting node, which identifies its data directory.
     pub store: StoreId,
-    /// The snapshots, at most [`HELD_MAX`].
+    /// IDs of the snapshots to retain, at most [`HELD_MAX`].
     pub snapshots: Vec<[u8; SNAPSHOT_ID_BYTES]>,
 }
 
 impl TryFrom<internal::HoldRequest> for HoldInput {
     type Error = ConvertError;
 
-    /// Errors: an ID that is missing or not 16 bytes long, no node, or too many snapshots.
+    /// Validates a hold request. Fails on a missing or malformed ID, an unset node, or too many snapshots.
     fn try_from(wire: internal::HoldRequest) -> Result<HoldInput, ConvertError> {
         let (cluster, node, store) = asking(&wire.cluster_id, wire.node_id, &wire.store_id)?;
         let count = wire.snapshot_ids.len();
@@ -120,21 +120,21 @@ fn asking(
 /// A chunk of a snapshot's file. The digest comes from the sender and is checked when the chunk is written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
-    /// The file's index, from 0.
+    /// Zero-based index of the file within the snapshot.
     pub file: u32,
     /// The chunk's position in the file, in bytes.
     pub offset: u64,
-    /// Its bytes, at least one.
+    /// Content of the chunk; never empty.
     pub data: Bytes,
-    /// Their SHA-256.
+    /// SHA-256 digest of `data`.
     pub digest: Digest,
 }
 
 impl TryFrom<internal::Chunk> for Piece {
     type Error = ConvertError;
 
-    /// Errors: no bytes, more than [`CHUNK_BYTES_MAX`], a digest that is not 32 bytes long, or a position beyond the
-    /// largest possible file.
+    /// Validates a chunk. Fails if it is empty or larger than [`CHUNK_BYTES_MAX`], if its digest is not 32 bytes long,
+    /// or if its position exceeds the maximum file size.
     fn try_from(wire: internal::Chunk) -> Result<Piece, ConvertError> {
         let len = wire.data.len();
         if len == 0 || len > CHUNK_BYTES_MAX {

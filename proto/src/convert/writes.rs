@@ -16,16 +16,16 @@ const KEY: &str = "idempotency_key";
 const SEQUENCE: &str = "sequence";
 const OPERATIONS: &str = "operations";
 
-/// A client's write, checked as far as possible without the state.
+/// A client's write request after stateless validation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteInput {
-    /// The vault written to.
+    /// Target vault of the write.
     pub vault: VaultRef,
     /// The client whose keys and sequence numbers `dedup` refers to.
     pub client: String,
-    /// How a retry is recognized.
+    /// Idempotency key or sequence number that deduplicates retries.
     pub dedup: Dedup,
-    /// The operations, in order.
+    /// Operations to apply, in order.
     pub operations: Vec<Operation>,
     /// Whether the response must contain the block header and the transaction's inclusion proof.
     pub include_proof: bool,
@@ -74,7 +74,7 @@ impl From<WriteInput> for v1::WriteRequest {
     }
 }
 
-/// Reads the two fields of a write. Errors: neither or both set, a key whose length is not 16 bytes, number 0.
+/// Parses a write's deduplication fields. Fails unless exactly one is set: a 16-byte key or a non-zero sequence number.
 fn dedup(idempotency_key: &[u8], sequence: Option<u64>) -> Result<Dedup, ConvertError> {
     match (idempotency_key, sequence) {
         ([], None) => Err(ConvertError::Neither { field: KEY, other: SEQUENCE }),
@@ -88,7 +88,7 @@ fn dedup(idempotency_key: &[u8], sequence: Option<u64>) -> Result<Dedup, Convert
     }
 }
 
-/// The two fields of a write: `idempotency_key` and `sequence`.
+/// Converts `dedup` to the wire fields `idempotency_key` and `sequence`.
 fn dedup_fields(dedup: Dedup) -> (Vec<u8>, Option<u64>) {
     match dedup {
         Dedup::None => (Vec::new(), None),
@@ -209,7 +209,7 @@ impl From<Outcome> for v1::OperationOutcome {
     }
 }
 
-/// The field `operation_outcomes`.
+/// Encodes outcomes for the wire field `operation_outcomes`.
 pub fn wire_outcomes(outcomes: &[Outcome]) -> Vec<i32> {
     outcomes.iter().map(|&outcome| v1::OperationOutcome::from(outcome).into()).collect()
 }

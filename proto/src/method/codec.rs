@@ -42,7 +42,7 @@ pub fn decoded_bytes() -> u64 {
     DECODED_BYTES.get()
 }
 
-/// Encodes `T` and decodes `U`.
+/// A tonic codec that encodes `T`, and decodes `U` within its element limit.
 #[derive(Debug)]
 pub struct BoundedCodec<T, U>(PhantomData<(T, U)>);
 
@@ -96,7 +96,7 @@ impl<U: BoundedMessage> Codec for EncodedCodec<U> {
     }
 }
 
-/// Copies encoded messages.
+/// An encoder that copies already encoded messages unchanged.
 #[derive(Debug)]
 pub struct BytesEncoder;
 
@@ -110,7 +110,7 @@ impl Encoder for BytesEncoder {
     }
 }
 
-/// Decodes `U`.
+/// A decoder that enforces the element limit of `U` before decoding it.
 #[derive(Debug)]
 pub struct BoundedDecoder<U>(PhantomData<U>);
 

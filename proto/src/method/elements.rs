@@ -19,7 +19,7 @@ const DEPTH_MAX: usize = 32;
 /// Bits of a wire type in a field's key.
 const WIRE_TYPE_BITS: u32 = 3;
 
-/// The full name of a message, and its fields by number.
+/// Schema of a message for element counting: its full name, and its fields by number.
 #[derive(Debug)]
 pub struct Shape(pub(crate) &'static str, pub(crate) &'static [(u32, FieldContent)]);
 
@@ -74,7 +74,7 @@ pub static RAFT_MESSAGE: Shape = {
 
 /// A request or response with its shape and element limit.
 pub trait BoundedMessage: Message + Default + 'static {
-    /// Its fields.
+    /// Field layout of the message.
     const SHAPE: &'static Shape;
     /// Maximum number of elements to decode.
     const ELEMENTS_MAX: usize;
@@ -82,16 +82,16 @@ pub trait BoundedMessage: Message + Default + 'static {
     const REJECTS_UNKNOWN_FIELDS: bool;
 }
 
-/// Why a message is not decoded.
+/// Reason why a message is rejected before decoding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum ElementError {
     #[error("the message has more than {max} elements")]
     TooMany { max: usize },
-    /// It contains a group, which does not exist in proto3. The group and everything after it was not counted.
+    /// The message contains a group, which proto3 does not support. Counting stopped at the group.
     #[error("the message contains an unsupported protobuf group")]
     Group,
-    /// It is malformed; the decoder cannot get further than the count did.
+    /// The message is malformed; the decoder cannot get further than the count did.
     #[error("the message is malformed")]
     Malformed,
 }
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_count_by_their_entries() {
+    fn count_includes_map_entries() {
         let metadata = (0..5).map(|number| (number.to_string(), "value".to_owned())).collect();
         let refusal =
             v1::Refusal { metadata, fields: vec!["a".into(), "b".into()], ..Default::default() };
@@ -351,7 +351,7 @@ mod tests {
         assert_eq!(count_elements(&ENDLESS, &message[2..], 1000), Ok(DEPTH_MAX - 1));
     }
 
-    /// Bytes that are often a message, or nearly one.
+    /// Generates byte strings that are often valid or nearly valid protobuf messages.
     fn wire_bytes() -> impl Strategy<Value = Vec<u8>> {
         let scalar =
             (0_u8..8, any::<u8>()).prop_map(|(number, value)| vec![number << 3, value & 0x7f]);

@@ -81,7 +81,7 @@ impl Comparison<'_> {
         if !self.compared.insert((published.to_owned(), ours.to_owned())) {
             return;
         }
-        // Types of Google, and the entries of maps, have no facts of their own.
+        // Google's well-known types and map entries are not described in the JSON file.
         let Some(fields) = self.facts["messages"][published].as_object().cloned() else { return };
         let message = self.ours.messages.get(ours).unwrap_or_else(|| panic!("no message {ours}"));
         for (name, fact) in fields {

@@ -79,7 +79,7 @@ impl Api {
         Ok(call.respond(ShardId::SYSTEM, response))
     }
 
-    /// Works in every lifecycle stage.
+    /// Handles `GetNodeInfo`. Available in every lifecycle stage.
     pub(crate) async fn get_node_info(
         &self,
         request: Request<v1::GetNodeInfoRequest>,
@@ -123,7 +123,7 @@ impl Api {
         request: Request<v1::GetSystemStateRequest>,
     ) -> Result<Response<v1::GetSystemStateResponse>, Failure> {
         let (call, message) = Call::begin(&self.slot, request)?;
-        // Read first: data read later may be newer, and is then reported again next time.
+        // Read the revision first: data read later may be newer, and is then reported again next time.
         let version = call.context.directory.revision();
         let mut response = v1::GetSystemStateResponse { version, ..Default::default() };
         if version <= message.if_version_greater_than {

@@ -79,8 +79,8 @@ async fn delete_locally(
     Ok(deleted_at_ns)
 }
 
-/// Waits until the local metadata says that the vault's shard has applied the deletion. The reconciler of this node,
-/// the leader of `_system`, makes sure that it does.
+/// Waits until the local metadata shows that the vault's shard has applied the deletion. This node leads `_system`, so
+/// its reconciler drives the deletion.
 async fn wait_for_shard(call: &Call, vault: VaultRef) -> Result<(), Failure> {
     let cache = &call.context.directory;
     // If the request was forwarded, the response must reach the forwarding node in time.

@@ -24,14 +24,14 @@ use crate::routing::{Call, Destination, Owner, query_failure};
 
 /// Maximum number of vaults that one request scans concurrently, across all nodes.
 const VAULTS_AT_A_TIME: usize = 8;
-/// Vaults listed from the metadata in one step.
+/// Number of vaults read from the metadata per batch.
 const STEP: usize = 1024;
 
 /// The error message when clock skew prevents expiry.
 const CLOCKS_DIFFER: &str =
     "the clock of the vault's leader is skewed relative to a majority of nodes";
 
-/// What a request covers.
+/// The set of vaults that a `ForceGc` request covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Scope {
     Vault(VaultRef),
@@ -44,7 +44,7 @@ enum Scope {
 struct Tally {
     removed: u64,
     scanned: u64,
-    /// Vaults that were not scanned completely.
+    /// Number of vaults that were not scanned completely.
     unfinished: u64,
     /// The error for the first unfinished vault.
     why: Option<String>,

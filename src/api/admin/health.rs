@@ -205,7 +205,7 @@ async fn replica_health(
     }
 }
 
-/// Why a vault accepts no writes, whatever the state of its shard.
+/// Returns the reason why a vault rejects writes regardless of its shard's state, if any.
 fn closed_reason(row: &VaultRow) -> Option<&'static str> {
     match row.status {
         VaultStatus::Restoring => Some("the vault is being restored"),
@@ -214,7 +214,7 @@ fn closed_reason(row: &VaultRow) -> Option<&'static str> {
     }
 }
 
-/// The local height and state root of a vault, and the reason if it is closed. Empty if the vault cannot be read.
+/// Returns a vault's local height and state root, and why it rejects writes, if it does. Empty if it is unreadable.
 fn replica_details(context: &NodeContext, vault: VaultRef) -> Vec<(String, String)> {
     let Ok(row) = context.reader.tip(vault) else { return Vec::new() };
     let mut details = vec![

@@ -23,7 +23,7 @@ use crate::listener::stream_permits::{ResponseStream, held};
 use crate::routing::{Call, Owner, relayed};
 use crate::shards::vault_contact::VaultContact;
 
-/// Leaders streamed to one client.
+/// Response stream of `WatchLeader`.
 pub(super) type LeaderStream = ResponseStream<v1::LeaderUpdate>;
 
 /// How long a client should cache a leader. A stale one only costs a forwarded request.
@@ -154,8 +154,8 @@ impl Api {
         Ok(call.respond(owner.shard, held(spawn_responses(&call, &extensions, follow), permit)))
     }
 
-    /// Sends until the client disconnects or stops reading, the vault moves away, quorum contact is lost, or the node
-    /// drains.
+    /// Streams leader updates until the client disconnects or stops reading, the vault moves away, quorum contact is
+    /// lost, or the node drains.
     async fn follow_leader(
         &self,
         call: &Call,

@@ -22,7 +22,7 @@ use crate::context::NodeContext;
 use crate::error::Failure;
 use crate::routing::{Call, Owner, fitting_items};
 
-/// Entities read in one step of a list.
+/// Number of metadata entities read per batch while listing namespaces.
 const STEP: usize = 1024;
 
 impl Api {
@@ -134,7 +134,7 @@ impl NamespaceSelector {
         }
     }
 
-    /// A vault to look up, so that the local metadata catches up.
+    /// Returns the vault to look up in order to refresh the local metadata for this selector.
     fn vault(&self) -> VaultRef {
         match self {
             NamespaceSelector::Id(id) => VaultRef::new(id.0, 0),
@@ -143,8 +143,8 @@ impl NamespaceSelector {
     }
 }
 
-/// The namespace exists once its command is applied. Waiting for the first block of its own entities only helps the
-/// next request, so this request does not fail if the wait does.
+/// Creates a namespace, which exists once its command is applied. Waiting for the first block of its vault 0 only helps
+/// the next request, so this request does not fail if the wait does.
 pub(super) async fn make_namespace(
     call: &Call,
     owner: Owner,
@@ -183,7 +183,7 @@ pub(crate) fn wire_namespace(
     }
 }
 
-/// The shard of a namespace's own entities, if it is in the local metadata.
+/// Returns the shard of the namespace's vault 0, if it is in the local metadata.
 fn own_shard(context: &NodeContext, namespace: NamespaceId) -> Option<ShardId> {
     match context.directory.copy.vault(VaultRef::new(namespace.0, 0)) {
         VaultLookup::Known(entity) => Some(entity.shard),

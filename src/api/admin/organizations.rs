@@ -154,7 +154,7 @@ async fn rename(
     Ok(newest(call, namespace).await?.into())
 }
 
-/// A namespace with every change that was acknowledged before this call.
+/// Reads a namespace, including every change that was acknowledged before this call.
 async fn newest(
     call: &Call,
     namespace: NamespaceId,
@@ -165,7 +165,7 @@ async fn newest(
     Ok(wire_namespace(&call.context, &entity).into())
 }
 
-/// The published form of how long the data of deleted vaults is kept; `None` keeps it forever.
+/// Converts the retention of deleted vaults to days, as published clients expect; `None` means forever.
 fn retention_days(kept: Option<Duration>) -> u32 {
     let days = kept.map(|kept| kept.as_secs().div_ceil(DAY.as_secs()));
     days.and_then(|days| u32::try_from(days).ok()).unwrap_or(u32::MAX)

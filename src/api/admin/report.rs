@@ -36,7 +36,7 @@ const NODES_TRIED_MAX: usize = 64;
 pub(crate) type ReachedNodes = Arc<BTreeSet<NodeId>>;
 
 impl Api {
-    /// Works in every lifecycle stage.
+    /// Handles `GetStatus`. Available in every lifecycle stage.
     pub(crate) async fn get_status(
         &self,
         request: Request<v1::GetStatusRequest>,

@@ -89,7 +89,7 @@ fn end(wire: &v1::RestoreEnd) -> Result<Vec<u8>, Failure> {
     checked.map(|_| body).map_err(|error| Failure::field("end", error.to_string()))
 }
 
-/// Proposes the blocks, then the end, to the vault's shard, which this node leads.
+/// Proposes the restored blocks, then the end of the restore, to the vault's shard, which this node leads.
 async fn restore_locally(
     call: &Call,
     owner: Owner,

@@ -6,13 +6,13 @@ use ledger_proof::system_entity::{VaultEntity, VaultState};
 use ledger_router::Directory;
 use ledger_types::{NamespaceId, VaultId, VaultRef};
 
-/// Entities read in one step of a list.
+/// Number of metadata entities read per batch while listing vaults.
 const STEP: usize = 1024;
 
-/// Which vaults a list shows.
+/// Filter that selects the vaults of a list.
 #[derive(Clone, Copy)]
 pub(super) struct VaultFilter {
-    /// Only those of this namespace.
+    /// If set, restricts the list to this namespace.
     pub(super) namespace: Option<NamespaceId>,
     /// Include deleted vaults.
     pub(super) with_deleted: bool,
@@ -29,11 +29,11 @@ impl VaultFilter {
     }
 }
 
-/// Vaults in order.
+/// One page of vaults, in key order.
 #[derive(Debug, Default)]
 pub(super) struct VaultPage {
     pub(super) vaults: Vec<VaultEntity>,
-    /// After which vault the next page begins, if there may be one.
+    /// Vault after which the next page begins; `None` on the last page.
     pub(super) next: Option<VaultRef>,
 }
 
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use crate::cluster::test_entities::vault_entity;
 
-    /// Vaults 1, 2, … of namespace 1.
+    /// Builds metadata with vaults 1, 2, … of namespace 1 in the given states.
     fn directory(states: &[VaultState]) -> Directory {
         let entity = |(number, state): (u64, &VaultState)| {
             let entity = vault_entity(VaultRef::new(1, number), 1, 1);
@@ -89,7 +89,7 @@ mod tests {
         directory
     }
 
-    /// The vaults of all pages.
+    /// Pages through the list and collects the vaults.
     fn pages(directory: &Directory, items_max: usize, rows_max: usize) -> Vec<Vec<u64>> {
         let filter = VaultFilter { namespace: None, with_deleted: false };
         let (mut pages, mut after) = (Vec::new(), None);

@@ -92,7 +92,7 @@ async fn catch_up(call: &Call, owner: Owner) -> Result<(), Failure> {
     call.context.blocks.wait_until(vault, is_reached).await
 }
 
-/// Writes on a thread of its own, so that its lower priority affects nothing else.
+/// Writes the snapshot on a dedicated thread, so that its lower priority affects nothing else.
 fn write_blocking(
     context: &NodeContext,
     vault: VaultRef,

@@ -384,7 +384,7 @@ fn chosen_vault(
     }
 }
 
-/// A namespace that a request may change.
+/// Parses the ID of a namespace that the request will modify.
 pub(crate) fn writable_namespace(wire: Option<v1::NamespaceId>) -> Result<NamespaceId, Failure> {
     Ok(ids::writable_vault_ref(wire, None)?.namespace)
 }

@@ -94,7 +94,8 @@ pub(super) async fn follow(
     Ok(Some(v1::MoveVaultsResponse { steps, ..response }))
 }
 
-/// Describes what blocks the planner from moving the transit shard's replicas; empty if nothing does.
+/// Describes what keeps the planner from moving the replicas of the transit shard, the temporary shard that carries the
+/// vaults to the new nodes. Empty if nothing does.
 async fn placement_obstacle(call: &Call, relocation: &RelocationEntity) -> String {
     let Some(snapshot) = call.context.planner.snapshot().await else { return String::new() };
     let shards = [relocation.transit, relocation.target].map(Some);

@@ -117,7 +117,7 @@ fn wire_vault(vault: VaultRef) -> v1::VaultName {
     v1::VaultName { namespace_id: Some(vault.namespace.into()), vault_id: Some(vault.vault.into()) }
 }
 
-/// The cluster as this node, which leads `_system`, sees it.
+/// Returns this node's view of the cluster. The node must lead `_system`.
 pub(super) async fn snapshot(call: &Call) -> Result<Arc<ClusterSnapshot>, Failure> {
     let snapshot = call.context.planner.snapshot().await;
     let behind = || Failure::not_ready("this node has only just become the leader of _system");

@@ -21,7 +21,7 @@ const QUEUES_MAX: usize = 4096;
 pub(crate) struct ProvedState {
     /// The block and its position in the log.
     pub(crate) tip: Arc<StateProof>,
-    /// One proof for each key, in order.
+    /// One proof for each requested key, in request order.
     pub(crate) keys: Vec<ProvedKey>,
     pub(crate) signed: Arc<SignedCheckpoint>,
 }
@@ -31,7 +31,7 @@ pub(crate) struct ProvedState {
 pub(super) enum Signature {
     /// A cached checkpoint is acceptable.
     Recent,
-    /// Only one that is signed after the request arrived.
+    /// Only a checkpoint signed after the request arrived is acceptable.
     New,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Waiter {
 pub(super) struct Queue {
     /// Held by the request that proves and signs for the whole batch.
     pub(super) lock: tokio::sync::Mutex<()>,
-    /// Not taken by any batch yet.
+    /// Requests that are not assigned to a batch yet.
     pub(super) waiting: Mutex<Vec<Waiter>>,
 }
 

@@ -55,7 +55,7 @@ impl Api {
         };
         let answered = call.read(method::GET_TRUST_BUNDLE, target, message, local).await?;
         if !is_read_here.load(Ordering::Relaxed) {
-            // The node that read them has added the proofs.
+            // The remote node that read the bundles has already added the proofs.
             return Ok(answered);
         }
         let (headers, mut response, extensions) = answered.into_parts();

@@ -221,7 +221,7 @@ impl Api {
         tokio::time::timeout(remaining, served).await.unwrap_or(Err(Failure::Deadline))
     }
 
-    /// One proof, and at most one read barrier and signature, for the requests at the head of the queue.
+    /// Serves the batch at the head of the queue with one proof, and at most one read barrier and signature.
     async fn serve_queue(&self, call: &Call, owner: Owner, queue: &Queue) -> Result<(), Failure> {
         let waiters = queue.take();
         let keys: Vec<StateKey> =

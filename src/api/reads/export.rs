@@ -23,10 +23,10 @@ use crate::listener::response_channel::{ResponseSender, response_channel};
 use crate::listener::stream_permits::{ClientAddress, ResponseStream, held};
 use crate::routing::{Call, Freshness, Owner, ReadDestination, query_failure, relayed};
 
-/// The chunks streamed to one client.
+/// Response stream of `ExportBulk`.
 pub(crate) type ExportChunks = ResponseStream<v1::ExportBulkResponse>;
 
-/// Chunks that are read ahead of the client.
+/// Number of chunks that are read ahead of the client.
 const READ_AHEAD: usize = 1;
 const AMONG_ENTITIES: u8 = 1;
 const AMONG_RELATIONSHIPS: u8 = 2;
@@ -155,7 +155,7 @@ fn first_position(call: &Call, wanted: ExportSelection, height: u64) -> Result<P
     Ok(Position { height, time_s: time_s.map_err(query_failure)?, next })
 }
 
-/// An export on the node that reads its data.
+/// State of an export in progress on the node that reads the data.
 struct Export {
     api: Api,
     call: Call,

@@ -18,7 +18,7 @@ use crate::api::service::Api;
 use crate::error::Failure;
 use crate::routing::{Call, Freshness, ReadTarget, query_failure};
 
-/// The validated parameters of both reads.
+/// Validated parameters of `HistoricalRead` and `VerifiedRead`.
 struct HistoricalReadQuery {
     vault: VaultRef,
     key: String,

@@ -29,7 +29,7 @@ pub(crate) struct ListQuery {
     pub(crate) items_max: usize,
     /// The consistency of the first page.
     pub(crate) consistency: Consistency,
-    /// Where the list continues, from its second page on.
+    /// Position at which the list resumes; `None` for the first page.
     pub(crate) cursor: Option<PageCursor>,
 }
 
@@ -235,7 +235,7 @@ fn resources_query(vault: VaultRef, message: &v1::ListResourcesRequest) -> Query
     list_query("ListResources", vault, message.at_height).text(&message.resource_type)
 }
 
-/// Starts the description of a list of a vault at a height.
+/// Builds the query identity that page tokens are bound to, from the method, vault and height.
 pub(crate) fn list_query(method: &str, vault: VaultRef, at_height: Option<u64>) -> Query {
     Query::new(method)
         .number(vault.namespace.0)

@@ -16,7 +16,7 @@ use crate::error::Failure;
 const VERSION: u8 = 1;
 const QUERY_LEN: usize = 16;
 const AUTHENTICATOR_LEN: usize = 16;
-/// Bytes before the cursor.
+/// Length of the token fields that precede the cursor, in bytes.
 const HEADER_LEN: usize = 1 + QUERY_LEN + 8 + 8;
 /// Block length of SHA-256, to which HMAC pads its key.
 const HMAC_BLOCK_LEN: usize = 64;
@@ -37,7 +37,7 @@ pub(crate) struct PageCursor {
 pub(crate) struct Query(Vec<u8>);
 
 impl Query {
-    /// Starts the description of a query of this method.
+    /// Starts a query identity with the method name.
     pub(crate) fn new(method: &str) -> Query {
         let mut query = Query(Vec::with_capacity(128));
         query.push(method.as_bytes());
@@ -61,7 +61,7 @@ impl Query {
         self
     }
 
-    /// Adds an optional text; a missing one differs from an empty one.
+    /// Appends an optional string; `None` is encoded differently from an empty string.
     #[must_use]
     pub(crate) fn option(mut self, text: Option<&str>) -> Query {
         self.0.push(u8::from(text.is_some()));
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn token_opens_only_for_its_own_query() {
+    fn token_is_valid_only_for_its_query() {
         let tokens = PageTokens::new(ClusterId([1; 16]));
         let token = tokens.seal(&query("a"), &cursor());
         assert_eq!(tokens.open(&query("a"), &token).expect("its query"), cursor());

@@ -106,7 +106,7 @@ impl Api {
         call.read(method::CHECK_RELATIONSHIP, target, message, local).await
     }
 
-    /// Always linearizable, because the client continues its sequence from the response.
+    /// Handles `GetClientState`. Always linearizable, because the client continues its sequence from the response.
     pub(super) async fn get_client_state(
         &self,
         request: Request<v1::GetClientStateRequest>,

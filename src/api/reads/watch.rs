@@ -31,7 +31,7 @@ use crate::listener::stream_permits::{ClientAddress, ResponseStream, StreamPermi
 use crate::routing::{Call, Deadline, Owner, ReadDestination, query_failure, relayed};
 use crate::shards::vault_contact::VaultContact;
 
-/// Announcements streamed to one client.
+/// Response stream of block announcements.
 pub(crate) type BlockStream = ResponseStream<v1::BlockAnnouncement>;
 
 /// Maximum responses queued for a slow client.
@@ -40,8 +40,8 @@ const QUEUED_MAX: usize = 64;
 const CONTACT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of replicas tried for a new watch.
 const ATTEMPTS_MAX: u32 = 3;
-/// Response header with the first height that a watch reports. A client that asked for "the next block" resumes there if
-/// the stream ends before its first message.
+/// Response header with the first height that a watch reports. A client that requested "the next block" resumes there
+/// if the stream ends before its first message.
 const START_HEIGHT: &str = "ledger-start-height";
 
 pub(crate) trait WatchContent: Send + Sync + 'static {
@@ -87,7 +87,7 @@ pub(crate) struct Watch<T> {
     pub(crate) vault: VaultRef,
     /// The first height to report; `None` for that of the next block.
     pub(crate) start_height: Option<u64>,
-    /// What is reported of each block.
+    /// Determines what the watch reports for each block.
     pub(crate) content: T,
 }
 
@@ -144,7 +144,7 @@ impl Api {
         self.acquire_watch_permit(call.forwarder.is_none().then(|| ClientAddress::of(extensions)))
     }
 
-    /// Sends until the client disconnects or stops reading, quorum contact is lost, or the node drains.
+    /// Streams blocks until the client disconnects or stops reading, quorum contact is lost, or the node drains.
     async fn follow<T: WatchContent>(
         &self,
         call: &Call,

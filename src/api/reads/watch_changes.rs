@@ -21,14 +21,14 @@ use crate::error::Failure;
 use crate::listener::stream_permits::ResponseStream;
 use crate::routing::{Call, query_failure};
 
-/// Changed keys and values streamed to one client.
+/// Response stream of `WatchChanges`.
 pub(crate) type ChangeStream = ResponseStream<v1::WatchChangesResponse>;
 
 /// Approximate maximum size of the changes in one response. Far below any client's message limit, unless a single value
 /// is that large.
 const ANSWER_BYTES: usize = 1 << 20;
 
-/// Reports what blocks change.
+/// Watch content that reports the keys changed by each block.
 struct ChangeContent {
     selection: ChangeSelection,
     heartbeat: Duration,

@@ -32,7 +32,7 @@ use crate::listener::stream_permits::{ClientAddress, ResponseStream, held};
 use crate::listener::window::Window;
 use crate::routing::{Call, Deadline, Destination, Owner, query_failure};
 
-/// Progress reports streamed to one client.
+/// Response stream of `ImportBulk`, which carries progress reports.
 pub(crate) type ImportResponses = ResponseStream<v1::ImportBulkResponse>;
 
 /// Maximum responses queued for a slow client. Progress reports are cumulative.
@@ -105,7 +105,7 @@ impl Api {
     }
 }
 
-/// A chunk that was proposed.
+/// An import chunk that was proposed and awaits its outcome.
 struct InFlightChunk {
     number: u64,
     bytes: usize,
@@ -120,11 +120,11 @@ struct Import {
     call: Call,
     owner: Owner,
     client: String,
-    /// Every chunk up to this one is applied.
+    /// Highest chunk number up to which all chunks are applied.
     durable: u64,
     /// The last progress reported to the client.
     reported: Option<u64>,
-    /// The chunk that must come next.
+    /// Number of the next expected chunk.
     next: u64,
     /// Height of the block that holds the newest durable chunk of this stream.
     height: u64,
@@ -138,7 +138,7 @@ struct Import {
 }
 
 impl Import {
-    /// Accepts chunks until the client has no more or something fails, and reports on all accepted ones.
+    /// Runs the import until the client ends its stream or an error occurs, and reports on all accepted chunks.
     async fn run(mut self, chunks: Chunks) {
         let taken = self.take_all(chunks).await;
         let finished = match self.is_broken {
@@ -217,7 +217,7 @@ impl Import {
             return Err(Failure::field("chunk.number", problem));
         }
         if number < self.next {
-            // Already accepted, by this or an earlier stream.
+            // This chunk was already accepted, on this or an earlier stream.
             return Ok(0);
         }
         let operations = chunk_operations(chunk)?;

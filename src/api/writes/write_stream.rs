@@ -30,18 +30,18 @@ use crate::listener::stream_permits::{ClientAddress, ResponseStream, StreamPermi
 use crate::listener::window::Window;
 use crate::routing::{Call, Deadline, LEADER, Owner, SHARD};
 
-/// Responses streamed to one client.
+/// Response stream of `WriteStream`.
 pub(crate) type WriteResponses = ResponseStream<v1::WriteStreamResponse>;
 
 /// How often a stream checks for expired deadlines, and whether the node is still serving.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long after its deadline a forwarded write may still finish.
 const FORWARDED_GRACE: Duration = Duration::from_secs(1);
-/// Writes accepted before other tasks of this thread may run.
+/// Maximum number of writes accepted before yielding to other tasks.
 const ACCEPTED_AT_ONCE_MAX: usize = 64;
 /// Capacity of the outcome queue: a full window, plus as many writes that have timed out.
 const COMPLETIONS_MAX: usize = 2 * STREAM_WRITES_MAX;
-/// The method's name among the request durations.
+/// Method path under which the request duration metric records these writes.
 pub(crate) const METHOD: &str = "/ledger.v1.Ledger/WriteStream";
 
 impl Api {
@@ -79,11 +79,11 @@ impl InFlightWrite {
 }
 
 enum WriteStage {
-    /// Proposed to a shard that this node leads.
+    /// The write was proposed to a shard that this node leads.
     Proposed { owner: Owner, include_proof: bool },
-    /// Behind an earlier write of its client, or not processed yet.
+    /// The write waits behind an earlier write of its client, or was not processed yet.
     Queued,
-    /// Forwarded, or waiting for a transient condition to clear.
+    /// The write was forwarded, or waits for a transient condition to clear.
     Forwarded { queue: Option<VaultRef> },
 }
 
@@ -93,14 +93,14 @@ type ForwardedOutcome = Result<Response<v1::WriteResponse>, Failure>;
 struct WriteStream {
     api: Api,
     call: Call,
-    /// The client's side, until it ends or nothing more is accepted from it.
+    /// Inbound request stream; `None` once it has ended or no more writes are accepted.
     inbound: Option<Streaming<v1::WriteStreamRequest>>,
     /// The error, if any, with which the stream ends after all responses are sent.
     ending: Option<Failure>,
     next_ticket: u64,
     in_flight: HashMap<u64, InFlightWrite>,
     window: Window,
-    /// Writes in sequence mode behind a forwarded one: they must not overtake one another.
+    /// Per-vault queues of sequence-numbered writes that wait behind a forwarded write, to preserve their order.
     queues: HashMap<VaultRef, VecDeque<(u64, WriteInput)>>,
     forwarded: JoinSet<(u64, ForwardedOutcome)>,
     completed: mpsc::Receiver<(u64, ProposeOutcome)>,
@@ -166,7 +166,7 @@ impl WriteStream {
         }
     }
 
-    /// A write in sequence mode waits behind forwarded ones of its vault; every other one starts at once.
+    /// Starts a write, unless it has a sequence number and must queue behind forwarded writes to its vault.
     fn in_order(&mut self, ticket: u64, input: WriteInput) {
         if matches!(input.dedup, Dedup::Sequence(_))
             && let Some(queue) = self.queues.get_mut(&input.vault)

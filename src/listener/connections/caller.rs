@@ -27,18 +27,18 @@ pub const REQUEST_BYTES_MIN: u64 = 16 * 1024;
 /// The sender of a request, which determines the budget.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
-    /// A client.
+    /// The request comes from a client.
     Client,
-    /// Another node.
+    /// The request comes from another node.
     Node,
 }
 
-/// The budgets in bytes.
+/// Memory budgets for requests, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemoryLimits {
-    /// For requests of clients.
+    /// Memory budget for client requests.
     pub clients: u64,
-    /// For requests of nodes.
+    /// Memory budget for requests from other nodes.
     pub nodes: u64,
 }
 
@@ -49,7 +49,7 @@ pub struct Caller {
     pub(super) address: SocketAddr,
     /// The local address of the connection.
     pub(super) reached: OnceLock<SocketAddr>,
-    /// Connections accepted before it.
+    /// Arrival order: the number of connections accepted before this one.
     pub(super) arrival: u64,
     pub(super) requests: AtomicUsize,
     pub(super) has_sent_request: AtomicBool,
@@ -93,7 +93,7 @@ impl Caller {
         }
     }
 
-    /// Both ends of the connection.
+    /// Returns the local and remote addresses of the connection.
     pub fn connect_info(&self) -> TcpConnectInfo {
         TcpConnectInfo { local_addr: self.reached.get().copied(), remote_addr: Some(self.address) }
     }
@@ -150,7 +150,7 @@ pub struct HeldMemory {
 }
 
 impl HeldMemory {
-    /// Charges more memory to the same connection that is already in use.
+    /// Charges additional, already allocated memory to the same connection.
     pub fn another(&self, bytes: u64) -> HeldMemory {
         self.caller.hold_unchecked(self.side, bytes)
     }
@@ -218,7 +218,7 @@ pub struct RequestPermit {
 }
 
 impl RequestPermit {
-    /// The memory that it holds.
+    /// Returns the memory charged to this request.
     pub fn held(&self) -> &HeldMemory {
         &self.held
     }

@@ -29,7 +29,7 @@ const HTTP2_HANDSHAKE_BYTES: usize = 24 + 9;
 pub enum Handshake {
     /// The HTTP/2 preface.
     Http2,
-    /// A request.
+    /// An HTTP/1 request.
     Http1,
 }
 
@@ -54,10 +54,10 @@ impl PendingHandshake {
 pub struct Connection {
     socket: Socket,
     caller: Arc<Caller>,
-    /// `None` once it has been evicted.
+    /// Eviction signal; `None` once the connection has been evicted.
     evicted: Option<oneshot::Receiver<()>>,
     pending_handshake: Option<PendingHandshake>,
-    /// Only for HTTP/2, whose task always ends a poll with a read.
+    /// Write coalescing buffer. Only used for HTTP/2, whose task always ends a poll with a read.
     unsent: Option<WriteBuffer>,
 }
 

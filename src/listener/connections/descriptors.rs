@@ -11,19 +11,19 @@ const HTTP_MAX: usize = 256;
 /// Maximum descriptors for everything else: connections to other nodes, snapshots, log files.
 const OTHERS_MAX: usize = 1024;
 
-/// The descriptors by use.
+/// File descriptor budgets of the store and the listeners.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Descriptors {
-    /// Files of the store.
+    /// Descriptors reserved for the store's files.
     pub store: usize,
-    /// Connections of the gRPC listener.
+    /// Descriptors for connections to the gRPC listener.
     pub grpc: usize,
-    /// Connections of the HTTP listener.
+    /// Descriptors for connections to the HTTP listener.
     pub http: usize,
 }
 
 impl Descriptors {
-    /// Divides this many descriptors.
+    /// Splits a file descriptor limit into budgets.
     pub fn of(limit: usize) -> Descriptors {
         let store = (limit / 2).min(STORE_MAX);
         let http = (limit / 16).min(HTTP_MAX);

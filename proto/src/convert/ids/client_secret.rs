@@ -9,7 +9,7 @@ use ledger_types::Digest;
 
 /// The request metadata key for the client's secret. It lacks the prefix reserved for nodes, so every node forwards it.
 pub const CLIENT_SECRET: &str = "x-ledger-client-secret";
-/// Separates name and hash.
+/// Separator between the name and the hash in a protected client ID.
 const MARK: &str = "#sha256:";
 /// Number of hex digits in the hash.
 const HASH_LEN: usize = 32;
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn guarded_client_id_requires_its_secret() {
         let id = guarded_client("engine-1", b"secret");
-        // The same in any language: sha256("secret").hexdigest()[:32].
+        // Clients in other languages compute the hash as sha256("secret").hexdigest()[:32].
         assert_eq!(id, "engine-1#sha256:2bb80d537b1da3e38bd30361aa855686");
         assert_eq!(id.len(), "engine-1".len() + GUARD_LEN);
         assert!(may_use_client(&id, Some(b"secret")));

@@ -45,7 +45,7 @@ fn parts_of_a_relationship_are_bounded_together() {
 }
 
 #[test]
-fn clients_may_not_expire() {
+fn expire_operation_from_client_is_rejected() {
     let expire = v1::ExpireEntity { key: "k".to_owned(), expired_at: 1 };
     let error = operation(v1::Operation { op: Some(Op::ExpireEntity(expire)) });
     assert_eq!(error, Err(ConvertError::NotForClients { field: "expire_entity" }));
@@ -53,7 +53,7 @@ fn clients_may_not_expire() {
 }
 
 #[test]
-fn flags_must_be_true() {
+fn condition_flags_must_be_true() {
     let of = |wire| condition(v1::SetCondition { condition: wire });
     assert_eq!(of(Some(WireCondition::NotExists(true))), Ok(Condition::NotExists));
     let error = ConvertError::NotTrue { field: "not_exists" };
@@ -91,7 +91,7 @@ fn number_of_operations_is_bounded() {
 }
 
 #[test]
-fn batch_keeps_order_and_names_the_part() {
+fn batch_keeps_order_and_errors_name_the_part() {
     let part = |keys: &[&str]| v1::BatchWriteOperation {
         operations: keys.iter().map(|key| set(key, vec![])).collect(),
     };
@@ -170,7 +170,7 @@ fn dedup_requires_exactly_one_of_key_and_sequence() {
 }
 
 #[test]
-fn key_has_16_bytes() {
+fn idempotency_key_must_have_16_bytes() {
     for len in [1, 15, 17, 32] {
         let error = ConvertError::WrongLength { field: KEY, len, expected: 16 };
         assert_eq!(dedup(&vec![1; len], None), Err(error));
@@ -218,7 +218,7 @@ fn any_client_operation() -> impl Strategy<Value = Operation> {
 
 proptest! {
     #[test]
-    fn operations_survive_the_wire(wanted in any_client_operation()) {
+    fn operations_round_trip(wanted in any_client_operation()) {
         use prost::Message as _;
         let bytes = v1::Operation::from(wanted.clone()).encode_to_vec();
         let wire = v1::Operation::decode(bytes.as_slice()).unwrap();
