@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn has_less_detects_revoked_and_weakened_grants() {
+    fn lost_grant_includes_revoked_and_weakened_grants() {
         let (engine, other) = (Identity::new("cert:engine"), Identity::new("cert:other"));
         let open = AccessTable::default();
         let one = table(&[("cert:engine", Role::Writer, vault(3, 7), 0)]);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn has_less_detects_expired_grant() {
+    fn lost_grant_includes_expired_grant() {
         let engine = Identity::new("cert:engine");
         let table = table(&[("cert:engine", Role::Writer, vault(3, 7), NOW_S + 5)]);
         assert_eq!((table.next_end_s(NOW_S), table.next_end_s(NOW_S + 5)), (Some(NOW_S + 5), None));

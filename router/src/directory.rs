@@ -33,7 +33,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Which vaults the metadata cache holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VaultScope {
-    /// All of them: for voters of `_system`, which see every change anyway.
+    /// All vaults. Used by voters of `_system`, which see every change anyway.
     All,
     /// The given number of most recently requested vaults; others are looked up on demand.
     Cached(NonZeroUsize),
@@ -135,7 +135,7 @@ impl Directory {
         tables.cluster.is_some().then(|| tables.access.clone())
     }
 
-    /// The cluster, once it is bootstrapped.
+    /// The cluster entity; `None` until the cluster is bootstrapped.
     pub fn cluster(&self) -> Option<Arc<ClusterEntity>> {
         self.tables.read().cluster.clone()
     }
@@ -175,7 +175,7 @@ impl Directory {
         self.tables.read().nodes.values().cloned().collect()
     }
 
-    /// A shard; shard 0 is `_system`.
+    /// Looks up a shard by ID. Shard 0 is `_system`.
     pub fn shard(&self, id: ShardId) -> Option<Arc<ShardEntity>> {
         self.tables.read().shards.get(&id).cloned()
     }
@@ -220,7 +220,7 @@ impl Directory {
         page.map(|(_, namespace)| namespace.clone()).collect()
     }
 
-    /// What is known about a vault. The chain of `_system` is not listed as a vault.
+    /// Looks up a vault in the cache. The chain of `_system` is not listed as a vault.
     pub fn vault(&self, vault: VaultRef) -> VaultLookup {
         match &mut *self.vaults.lock() {
             VaultTable::All(vaults) => match vaults.get(&vault) {
@@ -235,7 +235,7 @@ impl Directory {
     }
 
     /// Up to `limit` vaults above `after` in order, of one namespace or of all, including each namespace's vault 0;
-    /// `None` if this directory holds only some of the vaults.
+    /// `None` if the cache holds only some of the vaults.
     pub fn vaults(
         &self,
         after: Option<VaultRef>,

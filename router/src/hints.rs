@@ -13,7 +13,7 @@ use parking_lot::{Mutex, RwLock};
 pub struct LeaderHint {
     /// The Raft term of the report.
     pub term: u64,
-    /// The leader of that term, if it is known and was not found to be unreachable.
+    /// The leader in `term`, if it is known and was not found to be unreachable.
     pub leader: Option<NodeId>,
 }
 
@@ -26,7 +26,7 @@ pub struct LeaderHints {
 }
 
 impl LeaderHints {
-    /// No hints.
+    /// Creates an empty hint cache.
     pub fn new() -> LeaderHints {
         LeaderHints::default()
     }

@@ -21,7 +21,7 @@ pub const CATCH_UP_ENTRIES_MAX: u64 = 256;
 /// A planned replacement of a shard's replica with one on another node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Replacement {
-    /// The shard.
+    /// Shard whose replica is replaced.
     pub shard: ShardId,
     /// The epoch of the shard entity that the replacement was planned for.
     pub epoch: u64,
@@ -73,9 +73,9 @@ pub fn plan_replacements(
 /// A member's replication progress, as the leader tracks it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// The member.
+    /// Replica ID of the member.
     pub replica_id: ReplicaId,
-    /// Last index known to be durable there.
+    /// Last log index known to be durable on the member.
     pub matched: u64,
     /// True if the leader received a message from the member recently.
     pub is_active: bool,
@@ -102,7 +102,7 @@ pub struct ShardView {
     pub first_index: u64,
     /// Last index of the leader's log.
     pub last_index: u64,
-    /// The other members.
+    /// Replication progress of all members except the leader.
     pub progress: Vec<Progress>,
 }
 

@@ -8,7 +8,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId};
 /// A voting replica of a shard and its node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Voter {
-    /// The node.
+    /// Node that hosts the replica.
     pub node: NodeId,
     /// The replica's ID.
     pub replica_id: ReplicaId,

@@ -61,7 +61,7 @@ const OBSTACLES_MAX: usize = 64;
 pub struct PlannerSettings {
     /// Target number of replicas per data shard, if there are enough nodes.
     pub replication_factor: usize,
-    /// How many voters must sign.
+    /// Signature threshold: how many voters must sign a checkpoint.
     pub threshold: Threshold,
     /// The cluster's feature level. Nodes that do not support it get no replicas or leaders.
     pub feature_level: u32,
@@ -98,8 +98,8 @@ pub struct Neighbor {
     /// Lower bound for the transit shard's size in bytes. Reports are too infrequent for a shard that just got its
     /// vaults.
     pub bytes: u64,
-    /// True while not all replicas have adopted the vaults. The replicas then stay in place, even on draining nodes,
-    /// and only lost ones are replaced.
+    /// True until all replicas of the transit shard have adopted the vaults. Until then, its replicas are not moved,
+    /// even off draining nodes, and only lost ones are replaced.
     pub is_held: bool,
 }
 
@@ -129,7 +129,7 @@ pub enum PlanReason {
 /// An atomic change of a shard's voters.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaChange {
-    /// The shard.
+    /// Shard whose voters change.
     pub shard: ShardId,
     /// The epoch of the shard entity that the change was planned for.
     pub epoch: u64,

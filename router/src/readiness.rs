@@ -55,7 +55,7 @@ pub struct ReadinessView<'a> {
     pub nodes: &'a [Arc<NodeEntity>],
     /// All shards in the cluster metadata.
     pub shards: &'a [Arc<ShardEntity>],
-    /// The local replicas.
+    /// Catch-up progress of each local replica.
     pub replicas: &'a BTreeMap<ShardId, ReplicaProgress>,
     /// Snapshot bytes received since the start.
     pub snapshot_bytes: u64,
@@ -67,7 +67,7 @@ pub struct ReadinessReport {
     /// Shards that are under-replicated until this node has caught up. `_system` stands for all of them while the local
     /// metadata does not contain the node.
     pub lacking: Vec<ShardId>,
-    /// True if the node is unready because it is still waiting for one of these shards.
+    /// True if the node is unready because it is still waiting for a shard in `lacking`.
     pub is_held: bool,
 }
 

@@ -30,7 +30,7 @@ pub enum Reach {
 pub struct RouteRequest {
     /// The target vault; [`VaultRef::SYSTEM`] for metadata changes.
     pub vault: VaultRef,
-    /// Which replicas can serve it.
+    /// Which replicas can serve the request.
     pub reach: Reach,
     /// The node that routes the request.
     pub local: NodeId,
@@ -43,9 +43,9 @@ pub struct RouteRequest {
 /// A node to forward to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Target {
-    /// The node.
+    /// ID of the target node.
     pub node: NodeId,
-    /// Its address, `host:port`.
+    /// Address of the target node, as `host:port`.
     pub address: String,
 }
 
@@ -83,7 +83,7 @@ pub enum RouteError {
     #[error("vault {vault} is not ready yet")]
     VaultNotReady {
         vault: VaultRef,
-        /// The shard that will create its first block.
+        /// The shard that will create the vault's first block.
         shard: ShardId,
     },
     /// The shard is missing from this node's metadata, which is stale. Transient.
@@ -96,7 +96,7 @@ pub enum RouteError {
     #[error("this node does not lead shard {shard}")]
     NotLeader {
         shard: ShardId,
-        /// Its leader, if this node knows it.
+        /// The shard's leader, if this node knows it.
         leader: Option<Target>,
     },
     /// The request was forwarded here, and this node has no replica of the shard.

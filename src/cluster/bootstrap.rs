@@ -112,7 +112,7 @@ pub async fn establish(
         }
         let held = state.standing();
         let polled = peers.poll().await;
-        // The responses may predate a promise that was made during the poll, so they say nothing about it.
+        // The responses may predate a promise that was made during the poll, so they prove nothing about that promise.
         let is_stale = state.standing() != held;
         if !is_stale && take_step(state, settings, &polled, &mut reported).await? {
             continue;
@@ -318,7 +318,7 @@ async fn request_promise(
     }
 }
 
-/// Asks one initial member to adopt the genesis. Best effort: its own probes also reveal that the cluster exists.
+/// Sends the adopt request to one initial member. Best effort: its own probes also reveal that the cluster exists.
 async fn send_adopt(state: &PeerState, founder: &Founder, promise: &GenesisPromise) {
     let reporting = async {
         let reported = connect_with_promise(state, founder, promise, Purpose::Adopt).await;
@@ -333,7 +333,7 @@ async fn send_adopt(state: &PeerState, founder: &Founder, promise: &GenesisPromi
     }
 }
 
-/// Asks members of the cluster to register this node.
+/// Sends join requests to members of the cluster, to register this node.
 async fn join(
     state: &Arc<PeerState>,
     polled: &PollResult,

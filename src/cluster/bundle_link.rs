@@ -1,4 +1,4 @@
-//! Trust bundle links: proofs, made while one bundle's voters are still in office, that they endorse the next bundle.
+//! Trust bundle links: proofs that the voters of one bundle endorse the next bundle, created before they are replaced.
 //!
 //! The links form a chain of trust that starts at the initial members. A node without a replica of `_system` follows
 //! the chain to find the current voters, as clients do. It cannot rely on a peer's copy of the metadata, because a
@@ -33,7 +33,7 @@ const PROOF_TIME_MAX: Duration = Duration::from_secs(5);
 const BUNDLES_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between requests to the voters to confirm that this node was removed.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before peers are asked for newer bundles again.
+/// Delay before newer bundles are requested from peers again.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// Why a link cannot be created, or is invalid.
@@ -167,8 +167,8 @@ pub async fn follow_voters(access: ClusterAccess, peers: Arc<PeerState>, genesis
     }
 }
 
-/// Asks members for newer bundles until one proves sequence number `newest`. Returns the newest verified bundle, or
-/// `known` if none is newer.
+/// Requests newer bundles from members until one proves sequence number `newest`. Returns the newest verified bundle,
+/// or `known` if none is newer.
 async fn newest_bundle(
     access: &ClusterAccess,
     genesis: &GenesisPromise,

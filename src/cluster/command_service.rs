@@ -34,7 +34,7 @@ pub struct CommandService {
 }
 
 impl CommandService {
-    /// The service of a node that is a member of a cluster.
+    /// Creates the service for a node that is a member of a cluster.
     pub fn new(access: &ClusterAccess) -> CommandService {
         CommandService { access: access.clone() }
     }

@@ -134,9 +134,9 @@ async fn request_vault(
 pub struct LocalSource {
     /// Reports whether the replica exists and can be read.
     pub shards: ShardHandle,
-    /// Reads it.
+    /// Reads the replica's rows.
     pub reader: StateReader,
-    /// Announces new blocks.
+    /// Announces new blocks of the replica.
     pub feed: Arc<BlockFeed>,
 }
 

@@ -125,8 +125,8 @@ impl ClusterPlanner {
                 }
                 false
             };
-            // Earlier in the term, no node has reported for long enough to be preferred. Nodes keep their last
-            // preferences.
+            // Earlier in the term, no node has reported for long enough to be a preferred leader. Nodes keep their last
+            // leader preferences.
             let preferred = match now.saturating_sub(term.began_at) >= PREFERS_AFTER {
                 true => term.preferences.tell(node, &led, &term.plan.preferred, &shards),
                 false => Vec::new(),

@@ -39,14 +39,14 @@ const POLL_INTERVAL_AT_CHANGE: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Subject {
     Members(ShardId),
-    /// The report of destroyed replicas.
+    /// The report of destroyed replicas, which removes their tombstones.
     Tombstones,
 }
 
 /// The work that remains after a scan of the shards.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Backlog {
-    /// Nothing, until the metadata or a replica changes.
+    /// No work remains until the metadata or a replica changes.
     None,
     /// A step must be repeated or checked.
     Pending,

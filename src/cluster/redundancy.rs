@@ -1,7 +1,7 @@
 //! The configured redundancy of shards, for status reports and metrics.
 //!
-//! The planner lowers its target to what the present nodes can hold. This does not: a cluster that has too few nodes for its
-//! replication factor is under-replicated.
+//! The planner lowers its target to what the present nodes can hold. This module does not: a cluster that has too few
+//! nodes for its replication factor is under-replicated.
 
 use ledger_proof::system_entity::{NodeState, ShardEntity, SystemEntity as _};
 use ledger_router::Directory;
@@ -20,7 +20,7 @@ pub struct Redundancy {
 }
 
 impl Redundancy {
-    /// Reads the setting. `None` on a node without a replica of `_system`.
+    /// Reads the replication factor. `None` on a node without a replica of `_system`.
     pub fn read(reader: &StateReader, directory: &Directory) -> Option<Redundancy> {
         let factor = replication_factor(reader).filter(|_| directory.holds_all_vaults())?;
         // Removed nodes stay in the metadata, so this distinguishes a single-node cluster from the survivor of a larger
@@ -29,7 +29,7 @@ impl Redundancy {
         Some(Redundancy { factor: if was_always_alone { 1 } else { factor } })
     }
 
-    /// The voters that this shard should have at least.
+    /// The minimum number of voters that this shard should have.
     pub fn voters_wanted(self, shard: ShardId) -> usize {
         match shard {
             ShardId::SYSTEM => self.factor.min(SYSTEM_VOTERS_WANTED_MAX),

@@ -80,7 +80,7 @@ async fn remote_owner(
     is_elsewhere(access.identity.node, row, &entity, &shard).then(|| (entity, (*shard).clone()))
 }
 
-/// True if the vault has a later owner than its row says, and that shard has no replica on the node.
+/// True if the vault has a later owner than its row records, and that shard has no replica on the node.
 fn is_elsewhere(node: NodeId, row: &VaultRow, entity: &VaultEntity, shard: &ShardEntity) -> bool {
     row.is_released
         && entity.owner_epoch > row.owner_epoch

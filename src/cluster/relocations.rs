@@ -159,8 +159,8 @@ pub(super) async fn neighbors(access: &ClusterAccess) -> Option<BTreeMap<ShardId
     Some(neighbors.join_all().await.into_iter().collect())
 }
 
-/// Adds, as held, the transit shards that were created while the others were being checked. `None` if the records
-/// cannot be read.
+/// Adds the transit shards that were created while the others were being checked, and marks them as not movable
+/// (`is_held`). `None` if the records cannot be read.
 pub(super) fn hold_new(
     reader: &StateReader,
     neighbors: &mut BTreeMap<ShardId, Neighbor>,
@@ -182,7 +182,8 @@ fn held(relocation: &RelocationEntity) -> Neighbor {
     Neighbor { shard: relocation.target, bytes: 0, is_held: true }
 }
 
-/// The neighbor of a transit shard whose replicas may move; `None` if they must stay or that is not known.
+/// The co-location constraint of a transit shard whose replicas may move; `None` if they must stay or that is not
+/// known.
 async fn free_neighbor(access: &ClusterAccess, relocation: &RelocationEntity) -> Option<Neighbor> {
     let (view, transit) = (StoredEntities(&access.reader), relocation.transit);
     let shard = relocation.neighbor(&view).ok()?;
@@ -196,9 +197,9 @@ async fn free_neighbor(access: &ClusterAccess, relocation: &RelocationEntity) ->
     Some(Neighbor { shard, bytes, is_held: false })
 }
 
-/// Checks that `_system` would accept the relocation, and that every node of the source responds. Returns the expected
-/// pause, which occurs twice, and the approximate size of the vaults in bytes. Must be called on the leader of
-/// `_system`.
+/// Dry run of a relocation: checks that `_system` would accept it, and that every node of the source responds. Returns
+/// the expected write pause, which occurs twice, and the approximate size of the vaults in bytes. Must be called on the
+/// leader of `_system`.
 pub async fn rehearse_relocation(
     access: &ClusterAccess,
     begin: &BeginRelocation,

@@ -19,7 +19,7 @@ const NODES_MAX: usize = 64;
 /// The disk state that a node reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DiskReport {
-    /// Free space.
+    /// Free space level of the disk.
     pub room: DiskRoom,
     /// Duration of a disk sync in microseconds; 0 if none was measured.
     pub sync_us: u32,
@@ -47,7 +47,7 @@ impl From<internal::DiskReport> for DiskReport {
     }
 }
 
-/// The disks of this node and its peers.
+/// The latest disk reports of this node and its peers.
 #[derive(Debug, Default)]
 pub struct PeerDisks {
     own: Mutex<DiskReport>,

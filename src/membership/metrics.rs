@@ -9,7 +9,7 @@ use ledger_shard::counters;
 counters! {
     /// Counters of both directions, summed over all peers.
     PeerMetrics,
-    /// The counters at one moment.
+    /// A snapshot of the peer transport counters.
     PeerMetricsReading,
     {
         /// Frames sent.

@@ -2,7 +2,7 @@
 //! only other members know.
 //!
 //! A member's new address comes from the member itself, signed with its key, and is dropped if the member is not
-//! reachable there. The claims of an unknown peer are not trusted; other members are asked about it. All entries are in
+//! reachable there. The claims of an unknown peer are not trusted; it is looked up on other members. All entries are in
 //! memory and bounded.
 
 use std::collections::BTreeMap;
@@ -18,10 +18,10 @@ use tokio::sync::Notify;
 
 /// An unknown peer that was not seen for this long is dropped.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(300);
-/// If no member knows an unknown peer, they are asked again after this long.
+/// Delay before an unknown peer is looked up again, if no member knew it.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 
-/// A node that is missing from this node's copy of the metadata.
+/// A node that is missing from this node's metadata cache.
 struct UnknownPeer {
     seen: Instant,
     asked: Option<Instant>,
@@ -31,7 +31,7 @@ struct UnknownPeer {
 /// Addresses and unknown peers learned from other nodes.
 #[derive(Default)]
 pub struct PeerRegistry {
-    /// Bounded by the number of members: an entry requires a member's key.
+    /// New addresses that members reported. Bounded by the number of members: an entry requires a member's key.
     moved: Mutex<BTreeMap<NodeId, String>>,
     unknown_peers: Mutex<BTreeMap<NodeId, UnknownPeer>>,
     news: Notify,
@@ -80,7 +80,7 @@ impl PeerRegistry {
         self.news.notify_one();
     }
 
-    /// An unknown peer that other members should be asked about now, if there is one.
+    /// The next unknown peer that is due for a lookup on other members, if there is one.
     pub(crate) fn next_to_look_up(&self, now: Instant) -> Option<NodeId> {
         let mut unknown_peers = self.unknown_peers.lock();
         let is_due = |(_, one): &(&NodeId, &mut UnknownPeer)| {
@@ -97,7 +97,7 @@ impl PeerRegistry {
         self.news.notified().await;
     }
 
-    /// Stores what another member's metadata says about an unknown peer.
+    /// Stores an unknown peer's entity, which was looked up on another member.
     pub(crate) fn learn(&self, entity: NodeEntity) {
         if let Some(unknown_peer) = self.unknown_peers.lock().get_mut(&entity.id) {
             unknown_peer.known = Some(Arc::new(entity));
@@ -109,7 +109,7 @@ impl PeerRegistry {
         self.unknown_peers.lock().len()
     }
 
-    /// What other members know about a node that is missing from this node's copy of the metadata.
+    /// The entity that other members returned for a node that is missing from this node's metadata cache.
     pub fn unknown_peer(&self, node: NodeId) -> Option<Arc<NodeEntity>> {
         self.unknown_peers.lock().get(&node)?.known.clone()
     }

@@ -32,16 +32,16 @@ impl BootstrapState {
 /// What an accepted request must write to disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PromiseWrite {
-    /// Nothing, because the request is a duplicate.
+    /// Nothing must be written, because the request is a duplicate.
     Nothing,
-    /// The genesis, before the response is sent.
+    /// The genesis must be written before the response is sent.
     Genesis,
 }
 
 /// Why a promise or adopt request is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PromiseRejection {
-    /// The reason for the wire protocol.
+    /// The reason code that is sent to the peer.
     pub reason: RefusalReason,
     /// Human-readable explanation.
     pub detail: &'static str,

@@ -31,19 +31,19 @@ type HmacSha256 = Hmac<Sha256>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Purpose {
-    /// A node introduces itself.
+    /// A node sends a handshake request.
     Introduce = 1,
-    /// A node answers an introduction with its own.
+    /// A node responds to a handshake with its own identity.
     Answer = 2,
     /// A node requests registration, or reports its new address.
     Join = 3,
-    /// A node answers a probe.
+    /// A node responds to a probe.
     Probed = 4,
-    /// A founder requests a promise.
+    /// An initial member requests a promise for a genesis.
     Promise = 5,
-    /// A founder reports that a genesis is final.
+    /// An initial member reports that a genesis is final.
     Adopt = 6,
-    /// A node refuses another one.
+    /// A node rejects another node.
     Refuse = 7,
 }
 
@@ -80,7 +80,7 @@ impl Statement {
             .with(&identity.public_key)
     }
 
-    /// Appends everything that the answer to a probe contains.
+    /// Appends the fields of a probe response.
     #[must_use]
     pub(crate) fn with_probe(self, response: &ProbeResponse) -> Statement {
         let founder = response.founder.clone().unwrap_or_default();
@@ -127,7 +127,7 @@ impl JoinSecret {
         JoinSecret::parse(&text).ok_or_else(|| SecretError::Malformed { path: path.to_owned() })
     }
 
-    /// Parses one or two lines; surrounding blanks, empty lines and the mark that some editors write first are ignored.
+    /// Parses one or two lines. Surrounding whitespace, empty lines and a byte order mark are ignored.
     pub fn parse(text: &[u8]) -> Option<JoinSecret> {
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
@@ -166,7 +166,7 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// The node's key, and the cluster's join secret if it has one.
+    /// Creates credentials from the node's key, and the cluster's join secret if it has one.
     pub fn new(key: Arc<NodeKey>, secret: Option<JoinSecret>) -> Credentials {
         Credentials { key, secret }
     }
@@ -176,7 +176,7 @@ impl Credentials {
         self.key.public_key()
     }
 
-    /// True if any node may join.
+    /// True if no join secret is configured, so that any node may join.
     pub fn lacks_join_secret(&self) -> bool {
         self.secret.is_none()
     }
@@ -215,7 +215,7 @@ pub(crate) struct Challenges {
 }
 
 impl Challenges {
-    /// Challenges of a process that starts now.
+    /// Creates the challenge issuer of a process that starts now.
     pub(crate) fn new(now: Instant) -> Challenges {
         Challenges { key: rand::random(), began: now }
     }

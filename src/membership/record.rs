@@ -36,7 +36,7 @@ const ROWS_BOOTS: &[u8] = b"peer/boots/";
 const VERSION: u8 = 1;
 const WHY_REMOVED: u8 = 1;
 const WHY_ROLLED_BACK: u8 = 2;
-/// Longest stored explanation of another node, in bytes.
+/// Maximum length of a stored rejection message from another node, in bytes.
 const DETAIL_BYTES_MAX: usize = 1024;
 const VOTERS_MAX: usize = 64;
 const ADDRESSES_MAX: usize = 4096;
@@ -50,14 +50,14 @@ pub fn boots_row(store: StoreId) -> Vec<u8> {
 /// with the same counter runs on a copy. Row: `boots u64 ‖ process id 16`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SeenBoots {
-    /// The counter; 0 if the store was never seen.
+    /// The highest boot counter seen; 0 if the store was never seen.
     pub boots: u64,
     /// Random ID of the process, generated at its start; `None` if it did not send one.
     pub instance: Option<[u8; 16]>,
 }
 
 impl SeenBoots {
-    /// The row's value.
+    /// Encodes the row's value.
     pub fn encode(&self) -> Vec<u8> {
         let instance: &[u8] = self.instance.as_ref().map_or(&[], |instance| instance);
         [&self.boots.to_be_bytes(), instance].concat()
@@ -79,9 +79,9 @@ impl SeenBoots {
 /// A node's membership in its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MembershipRow {
-    /// The node ID.
+    /// ID that the cluster assigned to this node.
     pub node: NodeId,
-    /// The name under which it was registered.
+    /// Name under which this node was registered.
     pub name: String,
     /// The cluster's genesis.
     pub genesis: GenesisPromise,
@@ -154,11 +154,11 @@ impl StoreRejection {
 /// A node that votes in the metadata shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Voter {
-    /// The node ID.
+    /// Node ID of the voter.
     pub node: NodeId,
     /// ID of the node's store.
     pub store: StoreId,
-    /// The public half of its Ed25519 key.
+    /// The voter's Ed25519 public key.
     pub public_key: [u8; 32],
 }
 
@@ -191,11 +191,11 @@ pub fn decode_voters(bytes: &[u8]) -> Result<Vec<Voter>, DecodeError> {
 /// What this node last reported to the metadata shard about itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Registration {
-    /// Its advertised address, host:port.
+    /// The node's advertised address, as `host:port`.
     pub address: String,
-    /// Its failure zone.
+    /// The node's failure zone.
     pub zone: String,
-    /// True once the metadata shard has applied it. Until then it may have this registration or the previous one.
+    /// True once the metadata shard has applied this registration. Until then it may have this one or the previous one.
     pub is_taken: bool,
 }
 

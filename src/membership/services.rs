@@ -43,9 +43,9 @@ impl FrameSink for ShardHandle {
 pub enum Membership {
     /// The node is unknown, but may have just registered.
     Unknown,
-    /// It belongs to the cluster with this store.
+    /// The node is a member of the cluster with this store.
     Member(StoreId),
-    /// It had this store, and was removed permanently.
+    /// The node had this store, and was removed permanently.
     Removed(StoreId),
 }
 
@@ -64,9 +64,9 @@ pub trait PeerResolver: Send + Sync {
 pub struct JoiningNode {
     /// The identity that the node claims.
     pub node: Founder,
-    /// True if it has proved that it knows the join secret, or if there is none.
+    /// True if the node has proved that it knows the join secret, or if there is none.
     pub has_join_secret: bool,
-    /// The highest feature level that its build supports.
+    /// The highest feature level that the node's build supports.
     pub feature_level: u32,
 }
 

@@ -48,17 +48,17 @@ pub(crate) use rejections::{is_majority, still_alive_timeout};
 /// What a node knows about itself before it joins a cluster.
 #[derive(Clone, Debug)]
 pub struct LocalNode {
-    /// Its configured name.
+    /// The node's configured name.
     pub name: String,
     /// ID of the node's store.
     pub store: StoreId,
-    /// Its Ed25519 key and the cluster's join secret.
+    /// The node's Ed25519 key and the cluster's join secret.
     pub credentials: Credentials,
-    /// The address at which others reach it, host:port.
+    /// The address at which peers reach the node, as `host:port`.
     pub address: String,
-    /// Its failure zone; empty if none is configured.
+    /// The node's failure zone; empty if none is configured.
     pub zone: String,
-    /// How many times its store was opened.
+    /// How many times the node's store was opened.
     pub boot_counter: u64,
     /// The number of initial members that bootstrap waits for; at least 1.
     pub bootstrap_expect: u32,
@@ -90,7 +90,7 @@ pub struct PeerServices {
     pub directory: Arc<dyn MetadataService>,
 }
 
-/// The state that the lock protects.
+/// The mutable part of `PeerState`, protected by its lock.
 #[derive(Default)]
 struct MembershipState {
     standing: BootstrapState,
@@ -200,7 +200,7 @@ impl PeerState {
         Ok(())
     }
 
-    /// What the node knows about itself.
+    /// The local node's identity and configuration.
     pub fn local(&self) -> &LocalNode {
         &self.local
     }
@@ -215,12 +215,12 @@ impl PeerState {
         &self.metrics
     }
 
-    /// The clocks of other nodes.
+    /// Clock measurements of other nodes.
     pub fn clocks(&self) -> &Arc<PeerClocks> {
         &self.clocks
     }
 
-    /// The disks of this node and its peers.
+    /// The latest disk reports of this node and its peers.
     pub fn disks(&self) -> &Arc<PeerDisks> {
         &self.disks
     }
@@ -261,7 +261,7 @@ impl PeerState {
         seen.clone().expect("waited for a fault")
     }
 
-    /// The reason to stop, if there is one.
+    /// The fatal error that requires the node to stop, if there is one.
     pub fn fault(&self) -> Option<StateError> {
         self.fault.borrow().clone()
     }
@@ -304,7 +304,7 @@ impl PeerState {
         self.inner.lock().seen_cluster = Some(cluster);
     }
 
-    /// Persists a genesis that this node proposes. Errors if the node's standing is no longer `Alone`.
+    /// Persists a genesis that this node proposes. Errors if the node's bootstrap state is no longer `Alone`.
     pub fn propose(&self, promise: &GenesisPromise) -> Result<(), StateError> {
         assert!(promise.proposer().store == self.local.store, "only the proposer makes a genesis");
         let mut inner = self.inner.lock();
@@ -477,17 +477,17 @@ pub(crate) fn wire_founder(founder: &Founder) -> internal::Founder {
 pub struct NodeIdentity {
     /// The node ID in the cluster metadata.
     pub node: NodeId,
-    /// Its configured name.
+    /// The node's configured name.
     pub name: String,
     /// ID of the node's store.
     pub store: StoreId,
-    /// The cluster.
+    /// ID of the node's cluster.
     pub cluster: ClusterId,
     /// Domain name of the cluster in signed checkpoints.
     pub domain: String,
-    /// Its advertised address, host:port.
+    /// The node's advertised address, as `host:port`.
     pub advertise_addr: String,
-    /// How often its store was opened.
+    /// How many times the node's store was opened.
     pub boot_counter: u64,
 }
 

@@ -20,7 +20,7 @@ use crate::shards::persist;
 
 /// Key prefix of quarantine rows in the meta column family; the vault's sixteen bytes follow.
 const ROW_PREFIX: &[u8] = b"quarantine/";
-/// End of their key range: `0` is the byte after `/`.
+/// Exclusive end of the quarantine rows' key range: `0` is the byte after `/`.
 const ROWS_END: &[u8] = b"quarantine0";
 const VERSION: u8 = 1;
 
@@ -49,7 +49,7 @@ pub enum Repair {
 pub struct QuarantinedVault {
     /// The log size at which the signed history differs.
     pub differs_at: u64,
-    /// The state of its repair.
+    /// Repair state of the vault.
     pub repair: Repair,
     /// Number of failed repairs, and the time of the last one.
     failed: (u32, Instant),

@@ -19,9 +19,9 @@ const ROUND_AGE_MAX: Duration = Duration::from_millis(250);
 /// A ReadIndex round that a quorum confirmed and whose index is applied locally.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadRound {
-    /// Unix seconds when it began.
+    /// When the round began, in Unix seconds.
     pub began_seconds: u64,
-    /// Everything acknowledged before it began is at or below this index of the shard's log, which is applied.
+    /// The read index, which is applied locally. Everything acknowledged before the round began is at or below it.
     pub index: u64,
     began: Instant,
 }

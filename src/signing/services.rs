@@ -16,7 +16,7 @@ use crate::shards::block_feed::BlockFeed;
 
 /// Everything with which a node signs checkpoints, and compares its history with those of others.
 pub struct SigningServices {
-    /// This node's shards, and the other voters.
+    /// Handles to this node's shards, the metadata cache and peers.
     pub access: ClusterAccess,
     /// Signs with this node's key.
     pub signer: Signer,

@@ -108,12 +108,12 @@ async fn record_due(services: &Arc<SigningServices>, interval: Duration) {
     let mut due: Vec<(VaultRef, VaultRow)> = Vec::new();
     for vault in services.changes.due(interval) {
         match owner(services, vault) {
-            // It accepts no more writes, and its data may be gone.
+            // A deleted vault accepts no more writes, and its data may be gone.
             Some(row) if row.status.is_deleted() => services.changes.forget(vault),
-            // Its log is signed when its restore has ended.
+            // The vault's log is signed once its restore has ended.
             Some(row) if row.status.is_closed() => services.changes.postpone(vault),
             Some(row) if services.access.shards.leads(row.owner) => due.push((vault, row)),
-            // The leader records it. Check again later, in case that leader fails first.
+            // The shard's leader records the checkpoint. Check again later, in case that leader fails first.
             _ => services.changes.postpone(vault),
         }
         if due.len() == VAULTS_PER_POLL {

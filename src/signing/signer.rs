@@ -29,9 +29,9 @@ const RECORD_PREFIX: &str = "checkpoint/";
 /// The head of a vault's log, as computed by this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogHead {
-    /// The vault.
+    /// Vault that the log belongs to.
     pub vault: VaultRef,
-    /// The epoch in the origin of its log.
+    /// The log epoch, which is part of the checkpoint's origin.
     pub log_epoch: u64,
     /// Number of blocks in the log.
     pub size: u64,
@@ -69,7 +69,7 @@ pub struct SignableCheckpoint {
 }
 
 impl SignableCheckpoint {
-    /// The checkpoint.
+    /// The checkpoint to sign.
     pub fn checkpoint(&self) -> &Checkpoint {
         &self.checkpoint
     }
@@ -92,7 +92,7 @@ pub struct Signer {
 }
 
 impl Signer {
-    /// The signer of a node. Caches only what is durable.
+    /// Creates the signer of a node. It caches only durable records.
     pub fn new(
         identity: &NodeIdentity,
         key: Arc<NodeKey>,
@@ -161,7 +161,7 @@ impl Signer {
         self.key.cosign(&state.checkpoint, &self.node, round_seconds)
     }
 
-    /// The public half of the key.
+    /// The node's Ed25519 public key.
     pub fn public_key(&self) -> [u8; 32] {
         self.key.public_key()
     }

@@ -40,7 +40,7 @@ const RELAY_WINDOW_BYTES: u32 = 256 * 1024;
 const RELAY_CONNECTION_WINDOW_BYTES: u32 = RELAY_WINDOW_BYTES * STREAMS_PER_CONNECTION_MAX as u32;
 
 impl ChannelPool {
-    /// Channels on which this node proves that it sends the requests.
+    /// Creates a pool whose channels authenticate each request with this node's membership token.
     pub fn new(pass: MemberPass) -> ChannelPool {
         ChannelPool { pass, ..ChannelPool::default() }
     }
@@ -50,7 +50,8 @@ impl ChannelPool {
         self.channel_as(address, address)
     }
 
-    /// The same to a node that the others reach at `advertised`, for which the proofs are made.
+    /// Like `channel`, but issues the membership tokens for `advertised`, the address at which peers reach the target
+    /// node.
     pub fn channel_as(&self, address: &str, advertised: &str) -> Option<NodeChannel> {
         self.pooled(&self.channels, address, advertised, |endpoint| endpoint)
     }

@@ -1,8 +1,8 @@
 //! Signed bearer tokens that authenticate requests between nodes, whether forwarded for a client or the node's own.
 //!
-//! A token (pass) holds the sender, the receiver and an expiry time, signed with the sender's node key. It is reused
-//! for half an hour, so verification is usually a string comparison. No other header counts as proof, because clients
-//! can set any header.
+//! A token (`pass` in identifiers) holds the sender, the receiver and an expiry time, signed with the sender's node
+//! key. It is reused for half an hour, so verification is usually a string comparison. No other header counts as proof,
+//! because clients can set any header.
 //!
 //! An eavesdropper can copy a token; preventing that requires transport security. A copy is valid only at the node or
 //! address that it names, until it expires.
@@ -23,30 +23,30 @@ use tonic::{Request, Status};
 
 use crate::membership::NodeIdentity;
 
-/// The header that carries a pass.
+/// The header that carries the token of a forwarded client request.
 pub const FORWARDED_BY: &str = "ledger-forwarded-by";
-/// The header that carries the pass of a request that is a node's own.
+/// The header that carries the membership token of a node's own request.
 pub const MEMBER: &str = "ledger-member";
-/// The receiver in a pass that names an address instead: numbers start at 1.
+/// The receiver ID in a token that is bound to an address instead of a node. Real node IDs start at 1.
 const BY_ADDRESS: NodeId = NodeId(0);
-/// Prefixes of the signed bytes, so that a pass cannot be confused with another statement of the node.
+/// Prefixes of the signed bytes, so that a token cannot be confused with another statement that the node signs.
 const PURPOSE: &[u8] = b"forwarded request\0";
 const MEMBER_PURPOSE: &[u8] = b"request of a member\0";
-/// Validity of a new pass in seconds. If clocks differ by more, requests are only counted twice.
+/// Validity of a new token in seconds. If clocks differ by more, requests are only counted twice.
 const VALID_S: u64 = 3600;
-/// Longest text to parse: three numbers and a signature.
+/// Maximum length of a token in bytes: three numbers and a signature.
 const PASS_BYTES_MAX: usize = 160;
 
-/// The content of a pass.
+/// The signed content of a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Claim {
     from: NodeId,
     to: NodeId,
-    /// Unix seconds.
+    /// Expiry time in Unix seconds.
     until_s: u64,
 }
 
-/// A verified pass.
+/// A cached token that has been verified.
 #[derive(Debug)]
 struct KnownPass {
     pass: AsciiMetadataValue,
@@ -55,19 +55,19 @@ struct KnownPass {
     until_s: u64,
 }
 
-/// Creates this node's passes, and verifies those of others.
+/// Issues this node's tokens, and verifies those of other nodes.
 pub struct ForwardingProofs {
     cluster: ClusterId,
     node: NodeId,
     key: Arc<NodeKey>,
-    /// The current pass for each target node or address.
+    /// The current token for each target node or address.
     own: Mutex<BTreeMap<(NodeId, String), (AsciiMetadataValue, u64)>>,
-    /// The last valid pass of each node, of both kinds.
+    /// The last valid forwarding token and membership token of each node.
     known: Mutex<BTreeMap<(NodeId, NodeId), KnownPass>>,
 }
 
 impl ForwardingProofs {
-    /// Creates passes with this identity and key.
+    /// Creates a token issuer with this identity and key.
     pub fn new(identity: &NodeIdentity, key: Arc<NodeKey>) -> ForwardingProofs {
         ForwardingProofs {
             cluster: identity.cluster,
@@ -78,14 +78,14 @@ impl ForwardingProofs {
         }
     }
 
-    /// The header value that proves to node `to` that a request comes from this node, at `now_s` (Unix seconds) and for
-    /// a while after.
+    /// The token that proves to node `to` that a forwarded request comes from this node. It is valid at `now_s` (Unix
+    /// seconds) and for a while after.
     pub fn pass(&self, to: NodeId, now_s: u64) -> AsciiMetadataValue {
         self.issue(to, String::new(), now_s)
     }
 
-    /// The same for a request of this node's own, to whoever is at `address`: a pass must be of no use to somebody who has
-    /// the address of a former member.
+    /// The membership token for this node's own requests to `address`. It is bound to that address, so that a host that
+    /// takes over a former member's address cannot replay it elsewhere.
     fn member_pass(&self, address: &str, now_s: u64) -> AsciiMetadataValue {
         self.issue(BY_ADDRESS, address.to_owned(), now_s)
     }
@@ -108,8 +108,8 @@ impl ForwardingProofs {
         pass
     }
 
-    /// The node that sent a pass with a forwarded request. `key_of` returns the keys of the cluster's nodes. `None`: the pass
-    /// is invalid, expired, or made for another node.
+    /// Verifies the token of a forwarded request, and returns the sending node. `key_of` returns the keys of the
+    /// cluster's nodes. Returns `None` if the token is invalid, expired, or issued for another node.
     pub fn check(
         &self,
         pass: &AsciiMetadataValue,
@@ -119,7 +119,7 @@ impl ForwardingProofs {
         self.check_for(self.node, "", pass, key_of, now_s)
     }
 
-    /// The same for a pass with a request that is the node's own, which it sent to this address.
+    /// Like `check`, but for the membership token of a node's own request, which was sent to `address`.
     pub fn check_member(
         &self,
         address: &str,
@@ -169,10 +169,11 @@ impl ForwardingProofs {
     }
 }
 
-/// Adds the proof that a request is this node's own. Does nothing for a process that belongs to no cluster.
+/// Adds the membership token to this node's own requests. Does nothing for a process that belongs to no cluster.
 #[derive(Clone, Default)]
 pub struct MemberPass {
-    /// With the time of most nodes: one with a wrong clock could not even find out.
+    /// The token issuer, and a clock with the cluster time. With a wrong local clock, the node's requests would be
+    /// rejected, and it could not even detect the skew.
     issuer: Option<(Arc<ForwardingProofs>, Arc<dyn Clock>)>,
     address: Arc<str>,
 }
@@ -184,17 +185,17 @@ impl std::fmt::Debug for MemberPass {
 }
 
 impl MemberPass {
-    /// Passes of this node.
+    /// Creates an interceptor that issues this node's membership tokens.
     pub fn new(proofs: Arc<ForwardingProofs>, clock: Arc<dyn Clock>) -> MemberPass {
         MemberPass { issuer: Some((proofs, clock)), ..MemberPass::default() }
     }
 
-    /// The same for requests to this address.
+    /// Returns a copy that issues tokens for requests to `address`.
     pub fn to(&self, address: &str) -> MemberPass {
         MemberPass { issuer: self.issuer.clone(), address: address.into() }
     }
 
-    /// The value of the header.
+    /// The token to send in the header; `None` if this process belongs to no cluster.
     pub fn value(&self) -> Option<AsciiMetadataValue> {
         let (proofs, clock) = self.issuer.as_ref()?;
         Some(proofs.member_pass(&self.address, clock.now().wall_s()))
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_is_good_from_one_node_to_one_other_for_a_while() {
+    fn token_is_bound_to_sender_and_receiver_and_expires() {
         let (one, two) = (node(1, 7), node(2, 7));
         let pass = one.pass(NodeId(2), 1000);
         for now_s in [1000, 1001, 1000 + VALID_S - 1] {
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_members_pass_is_good_at_one_address_and_not_for_forwarded_requests() {
+    fn member_token_is_bound_to_address_and_invalid_for_forwarding() {
         let (one, two) = (node(1, 7), node(2, 7));
         let own = one.member_pass("b:1", 1000);
         assert_eq!(two.check_member("b:1", &own, key_of, 1000), Some(NodeId(1)));
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn one_pass_serves_until_half_of_its_time_is_over() {
+    fn token_is_reused_for_half_of_its_lifetime() {
         let one = node(1, 7);
         let first = one.pass(NodeId(2), 1000);
         assert_eq!(one.pass(NodeId(2), 1000 + VALID_S / 2 - 1), first);
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_can_make_up_is_no_pass() {
+    fn token_check_rejects_forged_values() {
         let two = node(2, 7);
         let good = node(1, 7).pass(NodeId(2), 1000).to_str().unwrap().to_owned();
         assert!(good.len() <= PASS_BYTES_MAX);

@@ -338,7 +338,8 @@ impl LaneTask {
         if node != self.node {
             return Err(LinkError::OtherNode(node));
         }
-        // Before any message, so that a node that gets elected has compared its clock with those of its voters.
+        // Record the peer's clock before any message is sent, so that a node that gets elected has compared its clock
+        // with those of its voters.
         state.clocks().note(node, response.wall_ns, round_trip_ns);
         state.disks().note(node, response.disk);
         Ok(own)

@@ -39,9 +39,9 @@ impl SnapshotReports for ShardHandle {
 /// The node that requests a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Requester {
-    /// The cluster.
+    /// Cluster of the requesting node.
     pub cluster: ClusterId,
-    /// The node.
+    /// ID of the requesting node.
     pub node: NodeId,
     /// ID of the node's store.
     pub store: StoreId,

@@ -57,7 +57,7 @@ impl MemoryRows {
         Arc::default()
     }
 
-    /// The same rows on another disk.
+    /// Copies the rows, as if to another disk.
     pub(crate) fn copy(&self) -> Arc<MemoryRows> {
         let rows = self.rows.lock();
         let (values, cluster) = (rows.values.clone(), rows.cluster);

@@ -237,7 +237,8 @@ async fn stream_ends_on_sequence_gap() {
 #[tokio::test]
 async fn stream_of_unknown_node_is_rejected_until_its_key_is_known() {
     let (first, second) = pair().await;
-    // Under an unknown ID, with a member's store: an open stream would keep that store alive after its process ended.
+    // The sender uses an unknown node ID with a member's store. An open stream would keep that store alive after its
+    // process exited.
     let identity = introduction(&second, &first.state, |own| own.node_id = 77).await;
     let opening = queue::first_frame(first.state.local().store, internal::Lane::Data, identity);
     let messages = vec![internal::GroupMessage::default()];

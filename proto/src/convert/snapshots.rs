@@ -71,7 +71,7 @@ pub struct HoldInput {
 impl TryFrom<internal::HoldRequest> for HoldInput {
     type Error = ConvertError;
 
-    /// Validates a hold request. Fails on a missing or malformed ID, an unset node, or too many snapshots.
+    /// Validates a keepalive. Fails on a missing or malformed ID, an unset node, or too many snapshots.
     fn try_from(wire: internal::HoldRequest) -> Result<HoldInput, ConvertError> {
         let (cluster, node, store) = asking(&wire.cluster_id, wire.node_id, &wire.store_id)?;
         let count = wire.snapshot_ids.len();

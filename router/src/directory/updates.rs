@@ -26,7 +26,7 @@ use super::{CachedVault, Directory, Tables, VaultScope, VaultTable};
 pub struct EntityChange {
     /// The entity's key.
     pub key: String,
-    /// Its value; `None` if it was deleted.
+    /// The entity's encoded value; `None` if the entity was deleted.
     pub value: Option<Vec<u8>>,
 }
 
@@ -260,7 +260,7 @@ enum TypedChange {
     Recovery(ShardId, Option<RecoveryEntity>),
     Bundle(u64, Option<TrustBundle>),
     Tombstone(ShardId, ReplicaId, Option<TombstoneEntity>),
-    /// Includes the entity key, under which the grant is stored or deleted.
+    /// A grant, with the entity key under which it is stored or deleted.
     Grant(String, Option<GrantEntity>),
     AuthorizationEnabled(bool),
 }

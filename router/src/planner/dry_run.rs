@@ -37,7 +37,7 @@ pub enum PlanRequest {
 /// Everything that the planner would do, in order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DryRun {
-    /// The changes, each based on the result of the previous ones.
+    /// The planned membership changes, each based on the result of the previous ones.
     pub changes: Vec<ReplicaChange>,
     /// Total bytes to copy.
     pub bytes: u64,

@@ -17,13 +17,13 @@ const NODES_PER_LOSS: usize = 5;
 /// A node's health, from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum NodeHealth {
-    /// Removed, or unresponsive for so long that its replicas are replaced.
+    /// The node was removed, or has been unresponsive for so long that its replicas are replaced.
     Lost,
-    /// No recent report. Its replicas are not replaced yet.
+    /// The node has sent no recent report. Its replicas are not replaced yet.
     Quiet,
-    /// Reporting, but not yet for long enough to receive replicas or leaders.
+    /// The node is reporting, but not yet for long enough to receive replicas or leaders.
     Unsteady,
-    /// Reporting steadily, so it may receive replicas and leaders.
+    /// The node is reporting steadily, so it may receive replicas and leaders.
     Steady,
 }
 

@@ -74,7 +74,7 @@ pub(super) struct VoterLayout {
     pub(super) replica_id: ReplicaId,
     /// True while the replica is still a learner.
     pub(super) is_incoming: bool,
-    /// True if its node is reporting and the replica is not stuck.
+    /// True if the replica's node is reporting and the replica is not stuck.
     pub(super) is_alive: bool,
     /// True if the replica must be replaced.
     pub(super) is_lost: bool,

@@ -80,7 +80,8 @@ impl Draft<'_> {
     /// Replaces lost voters, starting with the shards that are closest to losing their quorum.
     fn replace_lost_replicas(&mut self) {
         let mut shards: Vec<(usize, usize, Vec<usize>)> = Vec::new();
-        // Include held transit shards, which would otherwise wait for a lost replica forever.
+        // Include transit shards that must not move yet (`is_held`), which would otherwise wait for a lost replica
+        // forever.
         for shard in self.unchanged_shards(|shard| shard.neighbor.is_none() || shard.is_held) {
             let lost = self.nodes_of(shard, |voter| voter.is_lost);
             if !lost.is_empty() {

@@ -43,11 +43,11 @@ pub struct NodeReport {
 /// A shard's load, as measured by its leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ShardLoad {
-    /// The shard.
+    /// Shard that was measured.
     pub shard: ShardId,
     /// The Raft term in which the reporting node leads the shard.
     pub term: u64,
-    /// Bytes of one replica.
+    /// Size of one replica of the shard, in bytes.
     pub bytes: u64,
     /// Writes per second, averaged over five minutes.
     pub writes_per_second: u64,
@@ -75,9 +75,9 @@ impl ShardLoad {
 /// A replica that is corrupt, or makes no progress although its node is up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StuckReplica {
-    /// The shard.
+    /// Shard of the stuck replica.
     pub shard: ShardId,
-    /// The replica.
+    /// ID of the stuck replica.
     pub replica_id: ReplicaId,
     /// How long the replica has been stuck.
     pub duration: Duration,
@@ -86,9 +86,9 @@ pub struct StuckReplica {
 /// A replica that is receiving a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArrivingReplica {
-    /// The shard.
+    /// Shard whose snapshot is being received.
     pub shard: ShardId,
-    /// Bytes received so far.
+    /// Snapshot bytes received so far.
     pub received_bytes: u64,
     /// Total size of the snapshot in bytes.
     pub bytes: u64,

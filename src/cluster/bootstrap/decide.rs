@@ -24,24 +24,24 @@ pub struct PeerView {
     pub founder: Founder,
     /// The number of initial members that the peer expects.
     pub expect: usize,
-    /// The cluster that it is a member of.
+    /// The cluster that the peer is a member of, if any.
     pub cluster: Option<ClusterId>,
-    /// The genesis that it promised but has not adopted.
+    /// The genesis that the peer has promised but not adopted.
     pub promise: Option<GenesisPromise>,
 }
 
 /// What a node without a cluster knows after a poll.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BootstrapView {
-    /// The node itself.
+    /// Identity of the local node.
     pub me: Founder,
     /// The number of initial members that this node expects; at least 1.
     pub expect: usize,
-    /// The genesis that it held during the whole poll.
+    /// The genesis promise that this node held during the whole poll.
     pub promise: Option<GenesisPromise>,
     /// The peers that responded, one entry per store.
     pub peers: Vec<PeerView>,
-    /// Number of listed addresses that did not respond.
+    /// Number of listed peer addresses that did not respond.
     pub unanswered: usize,
     /// True if the addresses are configured; a list from DNS may be incomplete.
     pub is_list_complete: bool,
@@ -80,7 +80,7 @@ pub enum Step {
 pub enum WaitReason {
     /// Fewer nodes have responded than the expected number of initial members.
     Founders {
-        /// Nodes that are present, this one included.
+        /// Number of nodes that responded, including this one.
         present: usize,
     },
     /// Unresponsive listed nodes might have lower names, or the view is not stable yet.

@@ -41,7 +41,7 @@ pub(crate) fn client(address: &str) -> Option<PeerClient<Channel>> {
 }
 
 pub(crate) struct PollResult {
-    /// Input for the decision.
+    /// Input for the bootstrap decision.
     pub(crate) view: BootstrapView,
     pub(crate) unanswered: Vec<String>,
     members: Vec<(ClusterId, String)>,
@@ -55,7 +55,7 @@ impl PollResult {
     }
 }
 
-/// The addresses, and the state kept between polls.
+/// Polls the peer addresses, and keeps state between polls.
 pub(crate) struct Peers {
     state: Arc<PeerState>,
     settings: BootstrapSettings,
@@ -281,7 +281,7 @@ pub(crate) async fn known_level_of(state: &PeerState, node: &NodeEntity) -> Opti
     (answering.node() == node.id).then_some(identity.feature_level)
 }
 
-/// The store that answers, and the random challenge that this node has to sign.
+/// Probes a node. Returns its store ID, and the random challenge that this node must sign.
 pub(crate) async fn challenge(
     state: &PeerState,
     client: &mut PeerClient<Channel>,

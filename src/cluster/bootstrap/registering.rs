@@ -21,7 +21,7 @@ const JOIN_HOPS_MAX: usize = 4;
 /// Interval between attempts to register a new address.
 const REPORT_AGAIN: Duration = Duration::from_millis(500);
 
-/// Asks members of the cluster to register this node, following hints to the leader. Errors are permanent rejections.
+/// Sends join requests to members of the cluster, following leader hints. Errors are permanent rejections.
 pub(crate) async fn ask_members(
     state: &PeerState,
     members: Vec<String>,

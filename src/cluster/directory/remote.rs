@@ -32,7 +32,7 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum lag of a healthy node behind another. An election in `_system` takes less.
 const LAG_TIME_MAX: Duration = Duration::from_secs(3);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of peers that are asked in addition to the cached replicas of `_system`.
+/// Maximum number of peers that are queried in addition to the cached replicas of `_system`.
 const OTHERS_ASKED_MAX: usize = 8;
 /// Number of peers that must lack a revision before it counts as forged. A single one may be partitioned or dishonest.
 const LACKING_MIN: usize = 2;
@@ -138,7 +138,7 @@ async fn doubt(
         let replicas = system.iter().flat_map(|system| &system.replicas);
         let mut asked: BTreeSet<String> =
             replicas.filter_map(|replica| cache.address(replica.node)).collect();
-        // Forged metadata may list forged nodes, so also ask the addresses that were known at startup.
+        // Forged metadata may list forged nodes, so also query the addresses that were known at startup.
         let mut others = first_addresses.to_vec();
         others.shuffle(&mut rand::rng());
         asked.extend(others.into_iter().take(OTHERS_ASKED_MAX));

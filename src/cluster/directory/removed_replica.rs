@@ -17,7 +17,8 @@ use tracing::info;
 use super::{LocalSource, MetadataCache, POLL_INTERVAL, connect};
 use crate::transport::forwarding_proof::MemberPass;
 
-/// Peers are asked after this long without a leader, which is longer than an election takes.
+/// The replica's membership is checked with peers after this long without a leader, which is longer than an election
+/// takes.
 const LEADERLESS_TIME: Duration = Duration::from_secs(5);
 /// Timeout for a peer to send newer metadata.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -20,11 +20,11 @@ use crate::membership::PeerRegistry;
 use crate::transport::forwarding_proof::MemberPass;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of members to ask about one unknown peer.
+/// Maximum number of members to query about one unknown peer.
 const ASKED_MAX: usize = 8;
 
-/// Asks about unknown peers as they appear, one after the other, for as long as the node runs. `first_addresses` are
-/// the members' addresses from before the metadata was read.
+/// Looks up unknown peers on other members, one at a time, for as long as the node runs. `first_addresses` are the
+/// members' addresses from before the metadata was read.
 pub async fn resolve_unknown_peers(
     cache: Arc<MetadataCache>,
     registry: Arc<PeerRegistry>,

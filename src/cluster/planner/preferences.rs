@@ -1,6 +1,6 @@
 //! Distributes leader preferences to nodes.
 //!
-//! The new preferred leader is told first. Otherwise it would act on its old preference and transfer leadership
+//! The new preferred leader is notified first. Otherwise it would act on its old preference and transfer leadership
 //! straight back.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use ledger_proto::internal::PreferredVoter;
 use ledger_router::placement::Voter;
 use ledger_types::{NodeId, ShardId};
 
-/// The preferred leaders that have already been told.
+/// The preferred leaders that have already been notified, by shard.
 #[derive(Debug, Default)]
 pub(super) struct Preferences(BTreeMap<ShardId, Voter>);
 

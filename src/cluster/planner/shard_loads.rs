@@ -18,7 +18,8 @@ use crate::cluster::ClusterAccess;
 
 /// Shard sizes are measured once per this many reports. They change slowly, and measuring visits every vault.
 const REPORTS_PER_MEASUREMENT: u64 = 12;
-/// The same for a shard that has applied nothing since, whose size changes only by flushes and compactions.
+/// Number of reports per size measurement of an idle shard. If it has applied nothing since the last measurement, its
+/// size changes only by flushes and compactions.
 const REPORTS_PER_IDLE_MEASUREMENT: u64 = 120;
 /// Number of shards, those with the most writes, for which a report lists the busiest vaults.
 pub(super) const SHARDS_WITH_VAULTS_MAX: usize = 64;

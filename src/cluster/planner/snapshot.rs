@@ -21,9 +21,9 @@ use crate::cluster::feature_level::of_cluster;
 use crate::cluster::redundancy::replication_factor;
 use crate::cluster::relocations;
 
-/// The cluster, with the latest reports.
+/// A point-in-time view of the cluster's metadata and the latest node reports.
 pub struct ClusterSnapshot {
-    /// The time, by the planner's clock.
+    /// When the snapshot was taken, on the planner's clock.
     pub now: Duration,
     /// How long this node has led `_system`.
     pub led_for: Duration,
@@ -41,14 +41,14 @@ pub struct ClusterSnapshot {
     pub decommissioned: BTreeSet<NodeId>,
     /// Number of removed replicas that are not destroyed yet, by node.
     pub leftovers: BTreeMap<NodeId, usize>,
-    /// What blocked changes in the last plan.
+    /// Reasons why the last plan could not make needed replica changes.
     pub obstacles: Vec<PlanBlocker>,
 }
 
 impl ClusterPlanner {
     /// Takes a snapshot. `None` if this node does not lead `_system`, or its metadata cache is stale.
     pub async fn snapshot(&self) -> Option<ClusterSnapshot> {
-        // Return early on other nodes.
+        // Return early unless this node leads `_system`.
         self.with_term(|_, _| ())?;
         let mut neighbors = relocations::neighbors(&self.access).await?;
         let reader = &self.access.reader;

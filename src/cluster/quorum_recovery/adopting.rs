@@ -31,10 +31,10 @@ pub(super) struct Adoptions {
     pub(super) is_unfinished: bool,
 }
 
-/// The result for one vault.
+/// The result of processing one vault's missed adoption.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Adoption {
-    /// The shard owns the vault as `_system` says, or the vault belongs to another shard.
+    /// The shard owns the vault as recorded in `_system`, or the vault belongs to another shard.
     Done,
     Damaged,
     Later,

@@ -1,4 +1,4 @@
-//! Checks whether vaults of a recovered shard still wait for their recovery blocks.
+//! Checks whether vaults of a recovered shard are still closed, which means that they wait for their recovery blocks.
 //!
 //! It only reads the local replica; `reopening` opens the vaults.
 

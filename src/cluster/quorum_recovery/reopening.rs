@@ -128,7 +128,7 @@ impl Found {
         for (vault, row) in access.reader.owned_rows(recovery.shard)? {
             match row {
                 Some(row) if is_closed(Some(&row), recovery) => found.closed.push((vault, row)),
-                // Deleted before the quorum was lost.
+                // The vault was deleted before the quorum was lost.
                 Some(row) if row.log_epoch != log_epoch => {}
                 _ if is_named(vault) => {}
                 _ => found.unnamed.push(vault),

@@ -26,20 +26,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A surviving replica of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Survivor {
-    /// Term and index of the last entry of its log.
+    /// Term and index of the last entry in the replica's log.
     pub last: (u64, u64),
-    /// When the last command in that log was proposed, Unix nanoseconds; 0 if unknown.
+    /// When the last command in the replica's log was proposed, in Unix nanoseconds; 0 if unknown.
     pub last_command_ns: u64,
-    /// The replica.
+    /// ID of the surviving replica.
     pub replica_id: ReplicaId,
-    /// Its node.
+    /// Node that hosts the replica.
     pub node: NodeId,
 }
 
 /// A shard that has lost its quorum.
 #[derive(Clone, Debug)]
 pub struct LostShard {
-    /// Its entity in `_system`.
+    /// The shard's entity in `_system`.
     pub entity: Arc<ShardEntity>,
     /// The surviving replicas, most up-to-date first. Never empty.
     pub survivors: Vec<Survivor>,

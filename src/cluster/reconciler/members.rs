@@ -195,7 +195,7 @@ async fn finish(access: &ClusterAccess, entity: &ShardEntity) {
             info!(shard = shard.0, epoch, "completed shard membership change");
             access.wait_for_change().await;
         }
-        // The next check finds out whether it must be reported again.
+        // The next reconciliation pass reports the change again if necessary.
         outcome => debug!(
             shard = shard.0,
             ?outcome,

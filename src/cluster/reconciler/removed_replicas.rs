@@ -107,7 +107,7 @@ pub(super) async fn report(access: ClusterAccess, replicas: Vec<(ShardId, Replic
         ProposeOutcome::Applied => {
             access.wait_for_change().await;
         }
-        // The next check reports it again.
+        // The next reconciliation pass reports the replicas again.
         outcome => {
             debug!(?outcome, "failed to remove tombstones of destroyed replicas; will retry")
         }

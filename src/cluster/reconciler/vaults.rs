@@ -25,14 +25,14 @@ use crate::cluster::replica_probe::{VaultStep, are_taken};
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// Maximum number of retries before the shard's pending vaults are looked up again.
 const ATTEMPTS_MAX: u32 = 8;
-/// Delay before that lookup if a step was rejected, because the next attempt will probably be rejected too.
+/// Delay before the pending vaults are looked up again after a rejected step, which will probably be rejected again.
 const REFUSED_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     /// The step was applied, or the vault no longer belongs to this shard.
     Taken,
-    /// The vault's shard could not apply it yet.
+    /// The vault's shard could not apply the step yet.
     Failed,
     /// The step was rejected, for example because the vault is corrupt. Other vaults proceed.
     Refused,

@@ -25,7 +25,7 @@ const VAULTS_MAX: usize = ledger_shard::system::hand_over::HAND_OVER_VAULTS_MAX;
 /// The kind of confirmation request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Question<'a> {
-    /// A rehearsal: checks that each vault could be confirmed once released. The response lists no vaults.
+    /// A dry run: checks that each vault could be confirmed once released. The response lists no vaults.
     Ready(&'a [VaultRef]),
     /// Requests the state in which each vault was released.
     Released(&'a [MovingVault]),
@@ -51,7 +51,7 @@ impl Question<'_> {
 #[derive(Debug)]
 pub(super) struct Confirmation {
     pub(super) released: Vec<ReleasedVault>,
-    /// Approximate total size of the vaults in bytes, on the node where it is largest. Measured only in a rehearsal.
+    /// Approximate total size of the vaults in bytes, on the node where it is largest. Measured only in a dry run.
     pub(super) bytes: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Starts a vault move on request and waits for its outcome.
 //!
-//! A rehearsal first checks that all nodes are ready, and measures the expected write pause. The steps of the move are
-//! executed only by the driver, from the record in `_system`.
+//! A dry run (`rehearse`) first checks that all nodes are ready, and measures the expected write pause. The steps of
+//! the move are executed only by the driver, from the record in `_system`.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use crate::cluster::commands::propose_system;
 
 /// Timeout for the first responses. The shards may have to wake up and elect leaders.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay between retries of a rehearsal.
+/// Delay between retries of the dry run.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The outcome of a vault move.
@@ -39,7 +39,7 @@ pub struct MoveOutcome {
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum MoveError {
-    /// A node cannot take part.
+    /// A node cannot take part in the move.
     #[error("{0}")]
     NotReady(String),
     #[error("the vaults would pause for about {expected_ms} ms; the limit is {max_ms} ms")]

@@ -46,7 +46,7 @@ impl PeerState {
         Speaker { store, boots, instance: self.instance }
     }
 
-    /// Adds a proof to an introduction, for the store that issued this challenge.
+    /// Adds a proof to a handshake identity, for the store that issued this challenge.
     pub(crate) fn prove(
         &self,
         identity: PeerIdentity,
@@ -81,7 +81,7 @@ impl PeerState {
         if self.challenges.is_fresh(&proof.challenge, Instant::now()) {
             return Ok(());
         }
-        // A retry helps, so this must not be one of the reasons that make nodes give up.
+        // A retry can succeed, so this must not be a reason that peers treat as permanent.
         let detail = "the challenge is unknown or has expired";
         Err(self.refusal(RefusalReason::Unspecified, detail))
     }

@@ -27,7 +27,7 @@ pub(crate) const STILL_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Rejections that are further apart than this do not count as continuous.
 pub(crate) const STILL_ALIVE_GAP_MAX: Duration = Duration::from_secs(5);
 
-/// A process that represents a store.
+/// Identifies the process that runs on a store and represents it to peers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Speaker {
     pub(crate) store: StoreId,

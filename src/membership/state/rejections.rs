@@ -25,7 +25,8 @@ struct Rejection {
 }
 
 impl Rejection {
-    /// After a restart, an earlier process of this store may still count as alive for a while.
+    /// True if the rejection is permanent. `StillAlive` must continue for a while first, because after a restart, an
+    /// earlier process of this store may still count as alive.
     fn is_final(&self) -> bool {
         match self.reason {
             RefusalReason::Removed | RefusalReason::RolledBack => true,

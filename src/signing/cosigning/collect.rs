@@ -43,11 +43,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub struct Shortage {
     /// Number of voters that cosigned, in the set that came closest to its threshold.
     pub counted: usize,
-    /// The threshold of that set.
+    /// Number of cosignatures required from the voter set that came closest to its threshold.
     pub required: usize,
-    /// Voters whose log contradicts this one.
+    /// Number of voters whose log contradicts the local one.
     pub contradicting: usize,
-    /// Voters that had later blocks already.
+    /// Number of voters that already had later blocks.
     pub outdated: usize,
 }
 
@@ -192,7 +192,7 @@ fn request(access: &ClusterAccess, shard: ShardId, state: LogHead) -> CosignInpu
     CosignInput { cluster, store, shard, vault, log_epoch, size, root }
 }
 
-/// The result of asking one voter.
+/// The result of a cosign request to one voter.
 enum VoterResponse {
     Line {
         line: NoteSignature,
@@ -205,7 +205,7 @@ enum VoterResponse {
     Nothing,
 }
 
-/// Asks one voter, and retries if it is unreachable or lagging.
+/// Requests one voter's cosignature, and retries if the voter is unreachable or lagging.
 async fn ask(
     channel: NodeChannel,
     voter: Voter,

@@ -35,7 +35,7 @@ pub struct CosignService {
 }
 
 impl CosignService {
-    /// The service of a node that is a member of a cluster.
+    /// Creates the service for a node that is a member of a cluster.
     pub fn new(services: &Arc<SigningServices>) -> CosignService {
         CosignService { services: services.clone() }
     }
@@ -141,7 +141,7 @@ fn entry_index(header: &BlockHeader, owner: ShardId, applied: u64, log_epoch: u6
 
 /// What the local log has at the requested size.
 struct LocalLog {
-    /// The root at that size.
+    /// Merkle root of the local log at the requested size.
     root: Digest,
     /// Index of the Raft entry that produced the next block, if there is one.
     next: Option<u64>,
@@ -152,7 +152,7 @@ fn check(asked: &CosignInput, seen: &LocalLog, round: ReadRound) -> Result<(), R
         return Err((Reason::Contradiction, format!("the local log has root {}", seen.root)));
     }
     match seen.next {
-        // Its block was, or may have been, acknowledged before the round began.
+        // The next block was, or may have been, acknowledged before the ReadIndex round began.
         Some(index) if index <= round.index => Err((
             Reason::Outdated,
             "a later block was committed before the ReadIndex round".to_owned(),

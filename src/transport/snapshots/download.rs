@@ -35,21 +35,21 @@ const OVERHEAD_BYTES: usize = 4096;
 /// Why a fetch ended without a verified snapshot.
 #[derive(Debug, Error)]
 pub(super) enum FetchError {
-    /// Another fetch replaced it, or the node stops.
+    /// Another fetch replaced this one, or the node is shutting down.
     #[error("the fetch was cancelled")]
     Stopped,
     /// The sender rejected the request permanently.
     #[error("the sender rejected the request ({}): {}", .0.reason().as_str_name(), .0.detail)]
     Refused(FetchRefusal),
-    /// Nothing arrived for too long.
+    /// No data arrived within the timeout.
     #[error("no data received for {seconds} s; last error: {last}")]
     Silent {
-        /// For how long, in whole seconds.
+        /// Time since data last arrived, in whole seconds.
         seconds: u64,
         /// How the last attempt ended.
         last: LinkError,
     },
-    /// It cannot be stored, or its content is invalid.
+    /// The snapshot cannot be stored, or its content is invalid.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// A task of the fetch panicked or was cancelled.
@@ -82,7 +82,7 @@ pub(super) enum LinkError {
 
 /// Why one attempt ended early.
 enum AttemptError {
-    /// A retry may help.
+    /// The stream failed; a retry may succeed.
     Link(LinkError),
     /// The whole fetch has failed.
     Fetch(FetchError),
@@ -102,7 +102,7 @@ pub(super) struct Download {
     staging: Option<Staging>,
     /// When the last chunk was accepted.
     heard_at: Instant,
-    /// Attempts since then.
+    /// Number of failed attempts since the last accepted chunk.
     failures: u32,
     pieces_refused: u32,
     /// Bytes received so far, for progress reports.

@@ -1,7 +1,7 @@
 //! Schedules snapshot fetches: `_system` first, then by shard ID, with limited concurrency and at most one per shard.
 //!
-//! While a snapshot is queued or being verified, no chunks are requested, so periodic hold requests keep its sender
-//! from discarding it. The driver's thread calls the fetcher, which therefore never blocks.
+//! While a snapshot is queued or being verified, no chunks are requested, so periodic keepalives (the `Hold` RPC) keep
+//! its sender from discarding it. The driver's thread calls the fetcher, which therefore never blocks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,7 +38,7 @@ pub struct FetchLimits {
     pub backoff_max: Duration,
     /// Timeout for the next chunk of an open stream.
     pub piece_wait_max: Duration,
-    /// Interval between hold requests to senders, while their snapshots are queued or being verified.
+    /// Interval between keepalives to senders, while their snapshots are queued or being verified.
     pub hold_every: Duration,
     /// A fetch is abandoned after this time without a chunk, over any number of streams.
     pub silence_max: Duration,
@@ -94,7 +94,7 @@ struct RunningFetch {
 /// How much of a snapshot has arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FetchProgress {
-    /// The shard.
+    /// Shard whose snapshot is being fetched.
     pub shard: ShardId,
     /// Bytes received so far.
     pub received_bytes: u64,
@@ -184,7 +184,7 @@ impl SnapshotFetcher for Fetcher {
         }
         if let Some(running) = queue.running.get(&shard) {
             if running.id == id && !*running.stop.borrow() {
-                // Requested again, but already being fetched.
+                // The snapshot was requested again, but is already being fetched.
                 queue.waiting.remove(&shard);
                 return;
             }
@@ -262,7 +262,8 @@ impl FetcherState {
         info!(%shard, index, snapshot = %id, bytes, from = %manifest.sender.node,
             "fetching a snapshot");
         let begun = Instant::now();
-        // In its own task, so that a panic counts as a failed fetch and the shard's next one can start.
+        // Run the download in its own task, so that a panic counts as a failed fetch and the shard's next one can
+        // start.
         let downloading = tokio::spawn(download.run(target.store.clone()));
         let outcome = downloading.await.unwrap_or_else(|error| Err(error.into()));
         self.queue.lock().running.remove(&shard);
@@ -286,25 +287,26 @@ impl FetcherState {
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Periodically reports to every sender which of its snapshots are still wanted, until the fetcher is closed or gone.
+/// Periodically sends each sender a keepalive for the snapshots that are still wanted, until the fetcher is closed or
+/// dropped.
 async fn hold(shared: Weak<FetcherState>, every: Duration) {
     loop {
         sleep(every).await;
         let Some(shared) = shared.upgrade() else { return };
         let Some(wanted) = shared.wanted() else { return };
         for (sender, mut ids) in wanted {
-            // The remaining snapshots are held once these are done.
+            // Later keepalives cover the remaining snapshots once these are done.
             ids.truncate(HELD_MAX);
             match timeout(RESPONSE_TIMEOUT, ask(&shared.links, sender, &ids)).await {
                 Ok(Ok(lost)) => shared.lose(&lost),
-                Ok(Err(error)) => debug!(%sender, %error, "failed to send snapshot hold request"),
-                Err(_) => debug!(%sender, "snapshot hold request timed out"),
+                Ok(Err(error)) => debug!(%sender, %error, "failed to send snapshot keepalive"),
+                Err(_) => debug!(%sender, "snapshot keepalive timed out"),
             }
         }
     }
 }
 
-/// Sends a hold request for these snapshots. Returns those that the sender no longer has.
+/// Sends a keepalive for these snapshots. Returns those that the sender no longer has.
 async fn ask(
     links: &Links,
     sender: NodeId,

@@ -128,7 +128,7 @@ impl SnapshotServer {
         ReceiverStream::new(response)
     }
 
-    /// Records which snapshots a receiver still wants, and returns those that do not exist.
+    /// Handles a keepalive: records which snapshots a receiver still wants, and returns those that do not exist.
     fn hold(&self, request: HoldRequest) -> Result<Vec<SnapshotId>, RejectionDetail> {
         let hold = HoldInput::try_from(request)
             .map_err(|error| (FetchRefusalReason::Malformed, error.to_string()))?;

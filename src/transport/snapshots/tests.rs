@@ -104,7 +104,8 @@ async fn fetch_resumes_after_broken_connection() {
     // A chunk in transit is lost, but little else.
     assert!(later > bytes / 4 && later < bytes * 3 / 4, "{later} bytes of {bytes} came again");
     assert_eq!(fetcher.running(), 0);
-    // Once for the first request, and hardly more often: the whole transfer takes only a moment.
+    // Progress is reported for the first request, and hardly more often, because the whole transfer takes only a
+    // moment.
     let progress = server_reported.progress.lock().clone();
     assert!(progress.iter().all(|one| *one == (shard, id)) && progress.len() < 10, "{progress:?}");
     assert!(!progress.is_empty());
@@ -174,7 +175,7 @@ async fn serve_reports_waiting_receiver_as_alive() {
         assert_eq!(refused, FetchRefusalReason::Busy);
     }
     let progress = reported.progress.lock().clone();
-    // At most one per second, and three requests take only a moment.
+    // At most one progress report is sent per second, and three requests take only a moment.
     assert!(matches!(progress.len(), 1..3), "{progress:?}");
     assert_eq!(progress[0], (SHARD, pair.manifest.id));
 }
@@ -273,7 +274,7 @@ async fn fetch_fails_on_corrupt_chunks_or_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hold_keeps_snapshots_and_reports_unknown_ones() {
+async fn keepalive_keeps_snapshots_and_reports_unknown_ones() {
     let pair = Pair::start().await;
     let (_, reported, address) = serving(&pair, serve_limits()).await;
     let (Requester { cluster, node, store }, kept) = (pair.receiver.asking, pair.manifest.id);
@@ -304,7 +305,7 @@ async fn hold_keeps_snapshots_and_reports_unknown_ones() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fetch_is_dropped_from_queue_if_sender_discarded_snapshot() {
     let pair = Pair::start().await;
-    // So slow that the first one is in progress for minutes.
+    // The rate is so low that the first fetch stays in progress for minutes.
     let limits = ServeLimits { bytes_per_second: 64, ..serve_limits() };
     let (server, server_reported, address) = serving(&pair, limits).await;
     let limits =

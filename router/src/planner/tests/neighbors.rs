@@ -49,7 +49,7 @@ fn transit_shard_stays_on_draining_node_while_held() {
     assert_eq!(cluster.voters(3), cluster.voters(2));
 }
 
-/// What blocks the move of shard 3.
+/// Returns the blockers of the plan, and checks that shard 3 is not moved.
 fn waits(cluster: &Cluster) -> Vec<PlanBlocker> {
     let Plan { changes, obstacles, .. } = cluster.plan();
     assert!(changes.iter().all(|change| change.shard != ShardId(3)), "{:?}", written(&changes));

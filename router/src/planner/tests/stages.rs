@@ -14,7 +14,7 @@ fn founded() -> Cluster {
     cluster
 }
 
-/// The same cluster after all cooldowns have passed.
+/// The bootstrapped three-node cluster after all cooldowns have passed.
 fn three_nodes() -> Cluster {
     let mut cluster = founded();
     cluster.wait(700);

@@ -214,7 +214,7 @@ enum Message {
     Adopt { promise: GenesisPromise },
 }
 
-/// A simulated node. Its standing is durable; the rest is lost in a crash.
+/// A simulated node. Its bootstrap state (`standing`) is durable; the rest is lost in a crash.
 struct Node {
     founder: Founder,
     standing: BootstrapState,

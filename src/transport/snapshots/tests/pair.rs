@@ -77,7 +77,7 @@ pub(super) struct Member {
     _folder: TempDir,
 }
 
-/// The two nodes, and the snapshot that the receiver was asked to fetch.
+/// The two nodes, and the manifest of the snapshot that the receiver must fetch.
 pub(super) struct Pair {
     pub(super) sender: Member,
     pub(super) receiver: Member,
