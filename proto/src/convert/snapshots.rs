@@ -9,7 +9,7 @@ use crate::internal;
 
 /// Maximum size of a file chunk in one message.
 pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
-/// Maximum number of snapshots that one `HoldRequest` may ask the sender to retain.
+/// Maximum number of snapshots in one keepalive.
 pub const HELD_MAX: usize = 1024;
 const SNAPSHOT_ID_BYTES: usize = 16;
 
@@ -55,7 +55,7 @@ impl From<FetchInput> for internal::FetchRequest {
     }
 }
 
-/// A request to retain the snapshots that the requesting node still needs.
+/// A keepalive, which makes the sender retain the snapshots that the requesting node still needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HoldInput {
     /// Cluster ID of the requesting node.
