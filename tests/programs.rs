@@ -14,7 +14,7 @@ use ledger_test_support::{skip, target_directory};
 
 /// Marks a process that runs one isolated test.
 const ISOLATED_VARIABLE: &str = "LEDGER_TEST_ISOLATED";
-/// Timeout of such a process.
+/// Timeout of a process that runs one isolated test.
 const ISOLATED_MAX: Duration = Duration::from_secs(600);
 
 /// The directory of the binaries. They are up to date once this is initialized.

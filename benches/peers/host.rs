@@ -58,8 +58,8 @@ pub(crate) fn cpu_time(pids: &[u32]) -> Result<Duration, Failure> {
     Ok(total)
 }
 
-/// Creates a temporary directory in `parent`, after flushing what the previous run left to the disk.
-/// Errors: `parent` is in memory, where fsync costs nothing.
+/// Creates a temporary directory in `parent`, after flushing the previous run's dirty data to disk. Fails if `parent`
+/// is on an in-memory file system, where fsync costs nothing.
 pub(crate) fn data_directory(parent: &Path) -> Result<TempDir, Failure> {
     let name = parent.display();
     let handle =

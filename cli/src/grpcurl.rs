@@ -61,13 +61,13 @@ impl From<Status> for CallError {
     }
 }
 
-/// The command line.
+/// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
     data: Option<String>,
     time_max: Option<Duration>,
     address: String,
-    /// `list`, or a method.
+    /// The word `list`, or the name of the gRPC method to call.
     what: String,
 }
 

@@ -50,7 +50,7 @@ fn plan_json(plan: &v1::MovePlan) -> Plan<'_> {
     }
 }
 
-/// `shard 7: 3 → 5, 1.2 GiB`.
+/// Formats a planned move, such as `shard 7: 3 → 5, 1.2 GiB`.
 fn move_text(one: &v1::PlannedMove) -> String {
     let change = match (&one.from[..], &one.to[..]) {
         (from, []) => format!("remove {}", from.join(", ")),

@@ -8,7 +8,7 @@ use crate::failure::Failure;
 /// A namespace argument. Names may contain any characters, even digits alone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NamespaceChoice<'a> {
-    /// `id:9`
+    /// A namespace given explicitly by ID, such as `id:9`.
     Id(NamespaceId),
     /// `name:9`, or anything that is not a number.
     Name(&'a str),

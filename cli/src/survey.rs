@@ -64,7 +64,7 @@ where
     }
 }
 
-/// Fails if no node responded.
+/// Returns the status responses of the nodes. Fails if no node responded.
 fn heard(answers: Vec<NodeStatusResult>) -> Result<Vec<NodeStatusResult>, Failure> {
     match answers.iter().find_map(|one| Some((one, one.status.as_ref().err()?))) {
         Some((first, error)) if answers.iter().all(|one| one.status.is_err()) => {

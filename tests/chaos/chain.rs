@@ -16,7 +16,7 @@ use ledger_proto::v1::read_service_client::ReadServiceClient;
 use ledger_types::{Operation, VaultRef};
 use tokio::task::JoinSet;
 
-/// Concurrent block requests.
+/// Maximum number of concurrent block requests.
 const IN_FLIGHT_MAX: usize = 32;
 /// Timeout for reading one block.
 const ANSWER_MAX: Duration = Duration::from_secs(20);

@@ -40,7 +40,7 @@ enum Wish {
     TakeBack,
 }
 
-/// Changes nodes and shards.
+/// Injects membership and shard changes.
 pub(crate) struct Elasticity {
     client: Client,
     recorder: Arc<Recorder>,

@@ -80,9 +80,9 @@ static MIX: Mix = Mix {
 /// How the cluster deduplicates a retried transaction.
 #[derive(Clone, Copy, Debug)]
 enum Contract {
-    /// By an idempotency key.
+    /// Deduplication by idempotency key.
     Key,
-    /// By a sequence number.
+    /// Deduplication by sequence number.
     Sequence,
     /// Also writes expiring entities, so that the cluster issues its own transactions, which have no deduplication.
     Neither,
@@ -193,7 +193,7 @@ struct Mover {
     recorder: Arc<Recorder>,
     measured: Arc<Measured>,
     vaults: Vec<VaultRef>,
-    /// Odd while a fault is active.
+    /// Counter that is odd while a fault is active.
     disturbances: Arc<AtomicU64>,
 }
 

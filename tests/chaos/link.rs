@@ -44,9 +44,9 @@ pub(crate) struct Shape {
 /// Both directions between a dialing node and its peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Flows {
-    /// From the dialing node.
+    /// Traffic from the dialing node to its peer.
     pub(crate) there: watch::Receiver<Flow>,
-    /// To the dialing node.
+    /// Traffic from the peer to the dialing node.
     pub(crate) back: watch::Receiver<Flow>,
 }
 

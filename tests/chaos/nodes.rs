@@ -61,11 +61,11 @@ pub(crate) async fn acquire_slot() -> SemaphorePermit<'static> {
 /// Intended state of a node's process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Health {
-    /// Its process runs, or should.
+    /// The node's process is expected to be running.
     Running,
-    /// Its process was stopped with SIGSTOP.
+    /// The node's process was stopped with SIGSTOP.
     Paused,
-    /// It has no process.
+    /// The node has no running process.
     Down,
     /// The slot has no node.
     Absent,
@@ -77,7 +77,7 @@ pub(crate) struct Node {
     pub(crate) health: Health,
     /// The node was decommissioned and is expected to exit.
     pub(crate) is_leaving: bool,
-    /// Length of its log file before the process was started.
+    /// Length of the node's log file before its process was started.
     said_before: u64,
     points: BTreeMap<String, String>,
     points_file: PathBuf,

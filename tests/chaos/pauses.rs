@@ -18,7 +18,7 @@ pub(crate) type Span = (u64, u64);
 /// A completed vault move.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HandOver {
-    /// Its last attempt, from request to response.
+    /// Time span of the move's last attempt, from request to response.
     pub(crate) span: Span,
     /// The time from its record in `_system` to its completion, which excludes the preceding dry run.
     pub(crate) recorded: Duration,
@@ -26,7 +26,7 @@ pub(crate) struct HandOver {
     pub(crate) is_disturbed: bool,
 }
 
-/// What a round has measured so far.
+/// Measurements that a round has collected so far.
 #[derive(Debug, Default)]
 pub(crate) struct Measured {
     /// The writes of each writer, in order and without overlap.

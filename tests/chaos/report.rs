@@ -16,7 +16,7 @@ use super::recorder::{Recorder, Records};
 
 /// Prints progress immediately: a test's normal output is held back until it ends, and lost if it never does.
 pub(crate) fn show(what: impl fmt::Display) {
-    // A closed stderr is no error.
+    // Ignore the error if stderr is closed.
     let _ = writeln!(std::io::stderr(), "chaos: {what}");
 }
 
@@ -64,7 +64,7 @@ fn list(items: impl Iterator<Item = (impl fmt::Display, u64)>) -> String {
 }
 
 impl Report {
-    /// The report of what is recorded so far, without faults and checks.
+    /// Builds a report from the history recorded so far, without faults and checks.
     pub(crate) fn of(recorder: &Recorder, mix: &str, seed: u64, time: Duration) -> Report {
         Report {
             mix: mix.to_owned(),

@@ -14,7 +14,7 @@ use super::workload::ATTEMPT_MAX;
 
 /// Jumps in milliseconds. Idempotency keys are remembered for an hour.
 pub(crate) const STEPS_MS: [i64; 4] = [-86_400_000, -3_700_000, 3_700_000, 86_400_000];
-/// Shards with vaults.
+/// Numbers of the shards that host vaults.
 pub(crate) const DATA_SHARDS: std::ops::RangeInclusive<u64> = 1..=3;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -46,7 +46,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// A load without running clients.
+    /// Creates the shared workload state without starting any clients.
     pub(crate) fn new(
         recorder: Arc<Recorder>,
         vaults: Vec<VaultRef>,
@@ -68,7 +68,7 @@ impl Load {
         clients
     }
 
-    /// A key that is in use now.
+    /// Picks a random key among those currently in use.
     pub(crate) fn key(&self, random: &mut StdRng) -> String {
         let epoch = self.recorder.elapsed().as_secs() / KEYS_USED_FOR.as_secs();
         format!("{epoch:04}/{}", random.random_range(0..KEYS))
@@ -183,7 +183,7 @@ impl LoadClient {
         }
     }
 
-    /// A unique value.
+    /// Generates a unique entity value.
     fn value(&mut self) -> Vec<u8> {
         self.values += 1;
         format!("{}.{}", self.number, self.values).into_bytes()

@@ -221,7 +221,7 @@ async fn restore_single_vault_first(
 async fn kill_during_restore(tool: &Tool, client: &Client) {
     let vault = killed_halfway(tool, "snapshot restore backups/all.tar.gz", || async {
         let vaults = client.vaults(None).await.unwrap();
-        // The one with large values.
+        // Look for the vault with large values.
         let is_half_there = |one: &&ledger_client::Vault| {
             one.vault.vault.0 == 3 && one.status == v1::VaultStatus::Restoring && one.height > 20
         };

@@ -113,7 +113,7 @@ async fn retries_are_recognised_by_their_key(node: &Node, vault: VaultRef) {
     assert_limit(node.send(nobody).await, "client_id_bytes_max", 256, 257);
 }
 
-/// A reused idempotency key and failed conditions: typed answers, no effect.
+/// Checks that a reused idempotency key and failed conditions return typed errors and have no effect.
 async fn rejections_report_why(node: &Node, vault: VaultRef) {
     let first = write_request(vault, vec![set("r", b"1")]);
     let success = node.send(first.clone()).await.unwrap();

@@ -261,7 +261,7 @@ async fn expiry_scan_advances_past_deleted_vaults() {
     assert_eq!(cluster.metric(0, "ledger_expired_entities_total").await, 1.0);
 }
 
-/// Asks a node to remove expired entities, until it reports that none are left.
+/// Calls `ForceGc` on a node until it reports that no expired entities are left.
 async fn force_gc(node: &Node, asked: v1::ForceGcRequest) -> v1::ForceGcResponse {
     let removed = Cell::new(0);
     let mut reported = eventually("the expired entities are removed", async || {

@@ -17,7 +17,8 @@ use super::proofs::client;
 const READS: usize = 40;
 const BLOCK_WRITERS: usize = 60;
 
-/// One writer keeps two keys equal, with one block per change, so each height has one correct answer.
+/// Checks that a batch read sees a single height. One writer keeps two keys equal, with one block per change, so each
+/// height has one correct result.
 async fn batch_reads_see_one_height(nodes: &[Node], vault: VaultRef) {
     let change = move |number: u64| {
         let value = number.to_string();

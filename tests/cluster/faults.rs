@@ -12,7 +12,7 @@ use super::load::{Load, assert_held};
 const VAULTS: usize = 6;
 const WRITERS_PER_VAULT: usize = 2;
 
-/// Waits until a restarted node has applied what another one had when it came back.
+/// Waits until the restarted replica `behind` has applied everything that `ahead` had applied when `behind` rejoined.
 async fn wait_caught_up(behind: &Replica, ahead: &Replica, vaults: &[VaultRef]) {
     for &vault in vaults {
         let target = ahead.tip(vault).await.unwrap().height;

@@ -121,7 +121,7 @@ impl Answer {
         }
     }
 
-    /// What is wrong with the response, if anything.
+    /// Describes the problem with the response; `None` if the response is acceptable.
     fn complaint(&self, case: &Case) -> Option<String> {
         match self {
             Answer::Missing(why) => Some(why.clone()),

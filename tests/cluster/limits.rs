@@ -14,7 +14,7 @@ use tonic_types::StatusExt as _;
 use super::fairness::{assert_limited, taking};
 use super::harness::*;
 
-/// Operations per second.
+/// Rate limit in operations per second.
 const RATE: u64 = 100;
 /// Operations in a write that exhausts the namespace's quota until long after the test.
 const LARGE: u64 = 10_000;
@@ -38,7 +38,7 @@ fn assert_rate_limited(status: &Status, vault: VaultRef) {
     assert_limited(status, "RATE_LIMITED", "namespace_operations_per_second", RATE as usize);
     assert_eq!(facts_of(status)["namespace"], vault.namespace.to_string());
     let after = status.get_details_retry_info().unwrap().retry_delay.unwrap();
-    // The time to refill what was spent plus one, minus what was refilled since.
+    // The retry delay is the time to refill the spent tokens plus one, minus the tokens refilled since.
     let most = Duration::from_secs(LARGE / RATE);
     assert!(after > Duration::ZERO && after <= most, "{after:?}");
 }

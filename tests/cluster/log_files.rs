@@ -232,7 +232,7 @@ fn assert_refusals(monitor: &Monitor, size: u64) {
     }
 }
 
-/// Two of three nodes serve the vault's log: its leader, and one that asks the leader for signatures.
+/// Two of three nodes serve the vault's log: the leader, and a node that requests signatures from the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn log_tiles_let_monitors_verify_inclusion_and_consistency() {
     if !may_run_without_authorization() {

@@ -307,7 +307,7 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     assert_eq!(cluster.node(3).read(hit, "lost").await.unwrap(), None);
     cluster.node(0).put_with_retry(kept, "after", b"2").await;
     assert_eq!(cluster.node(3).read(kept, "kept").await.unwrap().as_deref(), Some(&b"1"[..]));
-    // A client that saw the lost write gets an error that says so. Other clients are unaffected.
+    // A client that saw the lost write gets an error that reports the loss. Other clients are unaffected.
     tool.refuses(&get(hit, "kept"), 2, &["history may have been lost"]);
     for vault in [other, spared] {
         tool.json(&get(vault, "kept"));

@@ -202,7 +202,7 @@ async fn snapshot_transfer_survives_sender_kill() {
     cluster.servers[AWAY].kill();
     let ends = log_ends(&cluster.node(0)).await;
     let mut written = BTreeMap::new();
-    // Three times what the log may keep.
+    // Write three times as much as the log may retain.
     while written.len() < 12 {
         let key = format!("large-{:02}", written.len());
         let value: Vec<u8> = (0..64 << 10).map(|_| rand::random()).collect();

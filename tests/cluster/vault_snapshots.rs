@@ -217,7 +217,7 @@ impl StoppedSnapshot {
         &self.cluster.servers[0]
     }
 
-    /// Lets pages pass or blocks them.
+    /// Clears the fail point that pauses snapshot pages if `passes` is true, and sets it otherwise.
     async fn set(&self, passes: bool) {
         let text = if passes { String::new() } else { format!("{PAGE}=pause\n") };
         self.points.set(&text).await;
@@ -266,7 +266,7 @@ async fn vault_snapshot_leaves_no_files_when_interrupted() {
     bench.set(true).await;
     assert_refused(asked.await.unwrap(), Code::NotFound, "VAULT_DELETED");
     bench.assert_left_nothing(deleted).await;
-    // A process that is killed.
+    // Kill the server while a snapshot is in progress.
     let asked = bench.begin(killed).await;
     bench.cluster.servers[0].kill();
     assert!(asked.await.unwrap().is_err());

@@ -18,7 +18,7 @@ use crate::support::chain::{Cluster, Log, bundle, bundle_of, convicting, now};
 
 /// Exit code for a response that failed verification.
 const REFUSED: Option<i32> = Some(2);
-/// Exit code for a failure that says nothing about the data.
+/// Exit code for a failure that is unrelated to data integrity.
 const FAILED: Option<i32> = Some(1);
 /// Every command that verifies a proof.
 const PROVED: [&str; 5] = [
@@ -52,7 +52,7 @@ fn honest(height: u64) -> Arc<Cluster> {
     cluster
 }
 
-/// The same cluster with another log for the vault.
+/// Builds the test cluster with `log` as the vault's log.
 fn with_vault(log: Log) -> Arc<Cluster> {
     let cluster = honest(TIP);
     *cluster.vault.lock() = log;

@@ -87,7 +87,7 @@ async fn results_show_query_proved_namespace_and_block_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn verify_shows_what_the_file_proves() {
+async fn verify_prints_proven_content() {
     let (scene, cluster) = scene().await;
     let time = block_time(&cluster);
     // The filter is not part of the proof.
@@ -154,7 +154,7 @@ async fn forged_name_proof_is_rejected_by_every_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_cannot_hide_that_a_number_is_a_name() {
+async fn node_cannot_hide_numeric_namespace_name() {
     let (scene, cluster) = scene().await;
     cluster.name_namespace(RIVAL, "7");
     let not_found = || refusal(Code::NotFound, "NAMESPACE_NOT_FOUND", &[], None);

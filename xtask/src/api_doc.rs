@@ -7,7 +7,7 @@ use prost_types::FileDescriptorSet;
 
 use crate::{Finding, TextFile};
 
-/// The page.
+/// Path of the client API document.
 pub const PAGE: &str = "docs/client/api.md";
 /// Heading of the table with a row for every method.
 const METHODS: &str = "## Errors and limits of each method";

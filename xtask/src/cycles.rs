@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::code::{code_only, is_identifier_char};
 use crate::{Finding, TextFile};
 
-/// The page with the table.
+/// Path of the document that contains the table of import cycles.
 pub const PAGE: &str = "DESIGN.md";
 /// A part of the sentence before the table.
 const TABLE: &str = "form import cycles";
@@ -25,7 +25,7 @@ type Modules<'a> = BTreeMap<Names, Module<'a>>;
 pub(crate) struct Module<'a> {
     file: &'a str,
     pub(crate) imports: Vec<Names>,
-    /// Other paths in its code.
+    /// Paths that the module's code uses outside its imports.
     pub(crate) paths: Vec<Names>,
 }
 

@@ -29,7 +29,7 @@ use std::path::PathBuf;
 pub struct Finding {
     /// File or package that violates the rule, possibly followed by a colon and a line number.
     pub place: String,
-    /// What is wrong and what to do instead.
+    /// Description of the violation and how to fix it.
     pub message: String,
 }
 
@@ -50,7 +50,7 @@ impl fmt::Display for Finding {
 pub struct TextFile {
     /// Path from the repository root, with forward slashes.
     pub path: String,
-    /// The whole content.
+    /// Content of the file.
     pub text: String,
 }
 
@@ -76,9 +76,9 @@ pub enum Error {
     /// No test matches the requested name.
     #[error("no test matches {wanted:?}; available tests:\n  {}", .names.join("\n  "))]
     NoTest {
-        /// The requested name.
+        /// The requested test name.
         wanted: String,
-        /// The names to choose from.
+        /// Names of the available tests.
         names: Vec<String>,
     },
     /// `cargo metadata` failed.

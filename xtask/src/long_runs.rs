@@ -48,11 +48,11 @@ pub const RUNS: &[LongRun] = &[
 /// A soak test, whose length is chosen on the command line.
 #[derive(Debug)]
 pub struct LongRun {
-    /// Name of its command.
+    /// Name of the `cargo xtask` subcommand.
     pub name: &'static str,
     /// Usage text.
     pub usage: &'static str,
-    /// Its name in the end-to-end binary.
+    /// Name of the test in the end-to-end binary.
     test: &'static str,
     choices: &'static [Choice],
 }

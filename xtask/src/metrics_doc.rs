@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use crate::{Finding, TextFile};
 
-/// The page with all metrics.
+/// Path of the document that lists all metrics.
 pub const PAGE: &str = "docs/operations/README.md";
-/// Where the node's metrics are named, each as a separate string.
+/// Source directory that contains the node's metric names, each as a separate string literal.
 const SOURCES: &str = "src/";
 /// Prefixes of metric names.
 const PREFIXES: [&str; 2] = ["ledger_", "vault_health"];

@@ -38,7 +38,7 @@ pub(crate) fn long_tests(root: &Path, module: &str, name: &str) -> Result<Comman
     Ok(command)
 }
 
-/// Those tests of a module whose names contain `name`. Errors: there are none.
+/// Returns the tests of `module` whose names contain `name`. Fails if there are none.
 fn named<'a>(all: &'a [String], module: &str, name: &str) -> Result<Vec<&'a str>, Error> {
     let short = |test: &'a str| test.strip_prefix(module).unwrap_or(test);
     let tests = || all.iter().map(String::as_str);

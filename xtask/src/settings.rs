@@ -3,13 +3,13 @@
 
 use crate::Error;
 
-/// The page with the table.
+/// Path of the document that contains the settings table.
 pub const PAGE: &str = "docs/operations/deployment.md";
 
 /// One setting of the node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Setting {
-    /// Environment variable.
+    /// Name of the setting's environment variable.
     pub env: String,
     /// Command line flag, without dashes.
     pub flag: String,

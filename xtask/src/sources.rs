@@ -8,7 +8,7 @@ const FORBIDDEN_FILE_NAMES: &[&str] =
     &["util", "utils", "helper", "helpers", "common", "manager", "misc", "shared"];
 /// Constructors of unbounded queues.
 const UNBOUNDED_QUEUES: &[&str] = &["unbounded_channel(", "unbounded()", "unbounded::<"];
-/// Files whose queues are bounded by bytes instead of length, each with what bounds them.
+/// Files whose queues are bounded by bytes instead of length, each with a description of the bound.
 const BOUNDED_BY_BYTES: &[(&str, &str)] = &[
     ("shard/src/driver/log_stage.rs", "steps pause while two log batches are unfinished"),
     ("shard/src/driver/start.rs", "events hold permits of the byte gauges in ingress.rs"),

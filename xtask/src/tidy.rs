@@ -46,7 +46,7 @@ pub fn repository_root() -> PathBuf {
     root.expect("this crate lies one level below the root").to_owned()
 }
 
-/// Runs all checks; the findings are sorted by place.
+/// Runs all checks and returns the findings sorted by location.
 pub fn run(root: &Path) -> Result<Vec<Finding>, Error> {
     let repository = Repository::load(root)?;
     let packages = workspace::packages(root)?;

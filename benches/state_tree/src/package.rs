@@ -54,7 +54,7 @@ pub(crate) struct Sizes {
     pub(crate) consistency: usize,
     /// Length of the path from the root to the leaf.
     pub(crate) state_path: usize,
-    /// Key and record of the leaf.
+    /// Size of the leaf's key and record.
     pub(crate) leaf: usize,
     pub(crate) value: usize,
 }

@@ -10,11 +10,11 @@ pub(crate) struct Updates {
     pub(crate) keys: u64,
     /// Computing the new root of every batch, including all reads of stored nodes and rows.
     pub(crate) update: Duration,
-    /// Encoding the pages.
+    /// Time spent encoding pages.
     pub(crate) flush: Duration,
-    /// Freeing memory.
+    /// Time spent evicting from memory.
     pub(crate) evict: Duration,
-    /// Written pages, with their keys.
+    /// Total size of the written pages, including their keys.
     pub(crate) written_bytes: u64,
     /// Maximum memory that the tree reports.
     pub(crate) held_bytes_max: usize,

@@ -32,7 +32,7 @@ pub(crate) fn record(number: u64, height: u64) -> Record {
     }
 }
 
-/// Random key numbers.
+/// Generator of random key numbers.
 pub(crate) struct Draw {
     keys: u64,
     state: u64,

@@ -34,7 +34,7 @@ const TAR_BLOCK_BYTES: usize = 512;
 /// Reason why a snapshot was rejected.
 #[derive(Debug, Error)]
 pub(crate) enum Fault {
-    /// The file cannot be read.
+    /// The archive file cannot be read.
     #[error(transparent)]
     File(io::Error),
     /// The file is not a snapshot, or has an unsupported format version.

@@ -21,7 +21,7 @@ const BLOCK_BYTES: usize = 1024 * 1024;
 /// Set once an argument has claimed standard input; a second one would find it empty.
 static STDIN_IS_TAKEN: AtomicBool = AtomicBool::new(false);
 
-/// An open input.
+/// An input that is open for reading.
 #[derive(Debug)]
 pub(crate) struct Input {
     file: File,

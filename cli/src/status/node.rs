@@ -51,7 +51,7 @@ pub(crate) struct NodeCondition {
     pub(crate) behind: Option<u64>,
 }
 
-/// What a responding node reports about itself.
+/// Process status that a responding node reports about itself.
 #[derive(Debug, Serialize)]
 pub(crate) struct Process {
     pub(crate) cluster: String,
@@ -67,7 +67,7 @@ pub(crate) struct Process {
     diverged_vaults: u64,
 }
 
-/// What only the leader of `_system` knows about a node.
+/// Membership state of a node, known only to the leader of `_system`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Membership {
     membership: String,
@@ -185,7 +185,7 @@ impl Process {
 #[derive(Debug, Serialize)]
 pub(crate) struct SystemMembers {
     pub(crate) members: Vec<SystemMember>,
-    /// Node ID of the leader.
+    /// Node ID of the leader of `_system`.
     leader: u64,
     term: u64,
 }

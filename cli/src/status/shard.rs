@@ -31,7 +31,7 @@ pub(crate) struct ShardCondition {
     pub(crate) outage: Option<Outage>,
 }
 
-/// What only the leader of `_system` knows about a shard: its load and its pending changes.
+/// Load and pending changes of a shard, known only to the leader of `_system`.
 #[derive(Debug, Serialize)]
 pub(crate) struct ShardLoad {
     pub(crate) bytes: u64,

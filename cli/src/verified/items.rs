@@ -24,7 +24,7 @@ pub(crate) enum View<'a> {
 pub(crate) struct Summary<'a> {
     pub(crate) query: &'a Query,
     pub(crate) view: View<'a>,
-    /// Items shown.
+    /// Number of items printed.
     pub(crate) count: usize,
     /// False if `--limit` truncated the list.
     pub(crate) is_complete: bool,

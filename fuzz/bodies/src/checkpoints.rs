@@ -4,7 +4,7 @@ use ledger_proof::{Checkpoint, LastSignState, Origin, SignedNote, VerifiedCheckp
 
 use crate::{DecodeOutcome, canonical, trust};
 
-/// The text of a checkpoint.
+/// Fuzzes the parsing of a checkpoint's text.
 pub(crate) fn checkpoint(input: &[u8]) -> DecodeOutcome {
     let Ok(text) = std::str::from_utf8(input) else { return DecodeOutcome::Refused };
     if let Ok(origin) = Origin::parse(text.trim_end_matches('\n')) {
@@ -33,7 +33,7 @@ pub(crate) fn signed_note(input: &[u8]) -> DecodeOutcome {
     outcome
 }
 
-/// What a client and a node store about a checkpoint. The first byte selects the kind.
+/// Fuzzes the checkpoint records that clients and nodes store. The first byte selects the kind.
 pub(crate) fn rows(input: &[u8]) -> DecodeOutcome {
     match input.split_first() {
         Some((0, row)) => canonical(row, VerifiedCheckpoint::decode, VerifiedCheckpoint::encode),

@@ -7,7 +7,7 @@ use crate::{DecodeOutcome, edge};
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 
-/// A token, as bytes and as text.
+/// Fuzzes the decoding of a page token, as bytes and as text.
 pub(crate) fn page_token(input: &[u8]) -> DecodeOutcome {
     match edge::open(CLUSTER, input) {
         Some(sealed) => {

@@ -52,7 +52,7 @@ struct AppendedEntry {
 /// Raft's message type for appends.
 const APPEND: i32 = 3;
 
-/// The shard of these nodes.
+/// The shard that the fuzzed nodes replicate.
 const RAFT_SHARD: ShardId = ShardId(3);
 /// Number of nodes; node `n` has the replica with replica ID `n`.
 const NODES: u64 = 3;

@@ -36,7 +36,7 @@ pub(crate) fn sample_bundle() -> TrustBundle {
     }
 }
 
-/// The signers of that bundle.
+/// Returns the signers of the sample trust bundle.
 pub(crate) fn sample_signers() -> Vec<KnownSigner> {
     let bundle = sample_bundle();
     let signer = |voter: &BundleVoter| KnownSigner {

@@ -55,7 +55,7 @@ pub(crate) struct Maker {
 }
 
 impl Maker {
-    /// The same seed gives the same requests.
+    /// Creates a deterministic request generator: the same seed yields the same requests.
     pub(crate) fn new(names: Names, seed: u64) -> Maker {
         Maker { names, random: StdRng::seed_from_u64(seed), count: 0 }
     }
@@ -298,7 +298,7 @@ impl Maker {
         cases
     }
 
-    /// The same message with flipped, inserted and removed bytes.
+    /// Generates mutations of `message` by flipping, inserting and removing bytes.
     fn mutations(&mut self, message: &[u8]) -> Vec<Case> {
         let mut cases = Vec::new();
         for number in 0..MUTATIONS {

@@ -212,7 +212,7 @@ impl Pod {
         command
     }
 
-    /// `kubectl logs POD`
+    /// Returns the pod's log, like `kubectl logs POD`.
     pub(super) fn log(&self) -> String {
         std::fs::read_to_string(&self.server.spec().log_file).unwrap()
     }

@@ -10,7 +10,7 @@ const DOCKERFILE: &str = "deploy/Dockerfile";
 pub(crate) struct Manifest {
     /// Name of the stateful set. A pod's name is this plus its ordinal.
     pub(super) name: String,
-    /// The headless service.
+    /// Name of the headless service.
     pub(super) service: String,
     pub(super) namespace: String,
     /// All services that select these pods.
@@ -22,7 +22,7 @@ pub(crate) struct Manifest {
     /// The `ENV` lines of the image.
     pub(super) image_environment: Vec<(String, String)>,
     pub(super) entry_point: String,
-    /// User and group.
+    /// User ID and group ID that the container runs as.
     pub(super) user: (u64, u64),
     /// Paths at which the data volume and empty directories are mounted.
     pub(super) data: String,
@@ -51,13 +51,13 @@ pub(crate) fn list(value: &Value) -> &[Value] {
 }
 
 impl Manifest {
-    /// Reads both files.
+    /// Reads the stateful set manifest and the Dockerfile.
     pub(crate) fn read() -> Manifest {
         let set = document(&format!("{DIRECTORY}/statefulset.yaml"));
         let pod = &set["spec"]["template"]["spec"];
         let container = &pod["containers"][0];
         assert_eq!(container["securityContext"]["readOnlyRootFilesystem"], Value::Bool(true));
-        // The guide's `kubectl get pods -l` asks for this label.
+        // The guide's `kubectl get pods -l` selects by this label.
         let labels = &set["spec"]["template"]["metadata"]["labels"];
         assert_eq!(text(&labels["app.kubernetes.io/name"]), "inferadb-ledger");
         let ports = list(&container["ports"]);

@@ -17,7 +17,7 @@ static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(1);
 /// Servers in their own directory. Dropping it kills them and removes the directory.
 #[derive(Debug)]
 pub struct Cluster {
-    /// The processes.
+    /// The server processes of the cluster.
     pub servers: Vec<Server>,
     _folder: TempDir,
     _slot: SemaphorePermit<'static>,

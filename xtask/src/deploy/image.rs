@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::{Finding, TextFile};
 
-/// The Dockerfile.
+/// Path of the Dockerfile.
 pub const PATH: &str = "deploy/Dockerfile";
 /// The manifest from which the layer takes the RocksDB dependency line.
 pub const MANIFEST: &str = "Cargo.toml";
@@ -18,7 +18,7 @@ const SOURCE_ENDINGS: [&str; 2] = [".rs", ".proto"];
 
 /// A stage of the Dockerfile.
 struct Stage<'a> {
-    /// Empty if the stage is unnamed.
+    /// Name of the build stage; empty if it is unnamed.
     name: &'a str,
     parent: &'a str,
     lines: Vec<&'a str>,

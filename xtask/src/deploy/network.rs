@@ -24,7 +24,7 @@ const ANY: &str = "anybody";
 /// A peer and a port.
 type Flow = (String, String);
 
-/// What is wrong with a policy for the nodes of this stateful set.
+/// Returns the problems of a network policy for the nodes of `stateful_set`.
 pub(super) fn messages(policy: &Value, stateful_set: &Value) -> Vec<String> {
     let mut messages = Vec::new();
     if text(policy, &["metadata", "namespace"]) != NAMESPACE {

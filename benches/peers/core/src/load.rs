@@ -32,7 +32,7 @@ pub enum Api {
     Verified,
     /// Unary `Write` calls in the format of the Engine's SDK, sent to each vault's leader.
     Sdk,
-    /// The same calls, all sent to one node, which forwards those for shards that it does not lead.
+    /// The same calls as `Sdk`, but all sent to one node, which forwards those for shards that it does not lead.
     SdkForwarded,
 }
 
@@ -50,7 +50,7 @@ pub enum System {
 pub struct Run {
     /// The system under test.
     pub system: System,
-    /// The requests.
+    /// The request mix that clients send.
     pub mix: Mix,
     /// Concurrent clients, each with one request in flight.
     pub clients: usize,
@@ -58,7 +58,7 @@ pub struct Run {
     pub vaults: usize,
 }
 
-/// What a load is compared with.
+/// Baseline and target that a load is compared with.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Comparison {
     /// The throughput of etcd, without a target.
@@ -67,7 +67,7 @@ pub enum Comparison {
     EtcdAtLeast {
         /// The ratio on processors with SHA instructions.
         with_sha: f64,
-        /// The ratio on other processors.
+        /// The ratio on processors without SHA instructions.
         without_sha: f64,
     },
     /// The servers' CPU time per operation under the same load on [`VAULTS`] vaults. The target is a maximum ratio.
@@ -77,13 +77,13 @@ pub enum Comparison {
 /// A row of the report.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Load {
-    /// Its name on the command line.
+    /// Name of the load on the command line.
     pub name: &'static str,
-    /// Its description in the table and the chart.
+    /// Description of the load in the table and the chart.
     pub label: &'static str,
-    /// The run of Ledger.
+    /// The benchmark run that measures Ledger.
     pub run: Run,
-    /// Its baseline and target.
+    /// Baseline and target of the load.
     pub comparison: Comparison,
 }
 
@@ -155,7 +155,7 @@ pub fn schedule(loads: &[Load]) -> Vec<(&'static str, Run)> {
     runs
 }
 
-/// The load with this name.
+/// Looks up a load by name.
 pub fn find(name: &str) -> Option<Load> {
     LOADS.iter().find(|load| load.name == name).copied()
 }

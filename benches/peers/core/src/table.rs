@@ -19,7 +19,7 @@ pub struct Row<'a> {
     pub(crate) target: Option<f64>,
 }
 
-/// The rows of `loads`. `has_sha` says whether the processor has SHA instructions.
+/// Builds the table rows for `loads`. `has_sha` is true if the processor has SHA instructions.
 pub fn rows<'a>(
     loads: &[Load],
     results: &'a BTreeMap<Run, Measurement>,
@@ -187,7 +187,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn table_leaves_out_what_was_not_measured() {
+    fn table_omits_unmeasured_results() {
         let loads = ["write-1", "vaults-4096"].map(|name| find(name).unwrap());
         let results = BTreeMap::from([(loads[0].run, second(12_500, 2))]);
         let expected = "\

@@ -26,7 +26,7 @@ pub struct Request {
     pub action: Action,
 }
 
-/// What a request does. All reads are linearizable.
+/// The operation that a request performs. All reads are linearizable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum Action {
@@ -56,7 +56,7 @@ pub enum Reply {
 /// The reply that a request must get to count as a success.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Expected {
-    /// This reply.
+    /// The reply must equal the given one.
     Exactly(Reply),
     /// The permanent subjects of one resource, and any of its temporary ones.
     Subjects,

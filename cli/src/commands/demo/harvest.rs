@@ -13,11 +13,11 @@ use ledger_types::{Operation, StateKey};
 /// The relationships of one file. All are about the same resource.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct FileGrants {
-    /// `file:PATH`.
+    /// The file as a resource: `file:PATH`.
     pub(super) resource: String,
-    /// `user:NAME`, the file's owner.
+    /// The file's owner as a subject: `user:NAME`.
     pub(super) owner: String,
-    /// `group:NAME`.
+    /// The file's group as a subject: `group:NAME`.
     pub(super) group: String,
     /// `dir:PATH`, the directory that holds the file.
     pub(super) parent: String,

@@ -86,7 +86,7 @@ pub(super) fn count(number: u64) -> String {
     text
 }
 
-/// A rate, rounded.
+/// Formats a per-second rate, rounded.
 pub(super) fn rate(per_second: f64) -> String {
     if per_second.is_finite() && per_second >= 0.0 {
         count(per_second.round() as u64)

@@ -49,7 +49,7 @@ pub(super) async fn run(options: &SplitOptions, global: &GlobalOptions) -> Resul
 
 #[derive(Serialize)]
 struct NewShard {
-    /// `None` if no shard was created.
+    /// Number of the new shard; `None` if no shard was created.
     shard: Option<u64>,
     vaults: usize,
 }

@@ -53,7 +53,7 @@ pub(crate) fn value(bytes: usize, numbers: &mut Numbers) -> Vec<u8> {
 
 /// How a variable part of the request is generated.
 enum Draw {
-    /// 16 raw bytes, always unique.
+    /// An idempotency key: 16 raw bytes, unique for each request.
     IdempotencyKey,
     /// A number below the bound, in hexadecimal digits.
     Below(u64),

@@ -27,7 +27,7 @@ impl<'a> Choices<'a> {
         self.bytes.is_empty()
     }
 
-    /// A number below `end`.
+    /// Derives a number below `end` from the input.
     pub(super) fn below(&mut self, end: u8) -> u8 {
         self.bytes.split_off_first().map_or(0, |byte| byte % end)
     }
@@ -61,7 +61,7 @@ impl<'a> Choices<'a> {
         self.near(fitting.into())
     }
 
-    /// From 1 to `count_max` items.
+    /// Generates 1 to `count_max` items from the input.
     pub(super) fn some<T>(
         &mut self,
         count_max: u8,

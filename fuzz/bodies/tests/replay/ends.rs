@@ -7,7 +7,7 @@ use prost::encoding::{bytes, uint64};
 
 /// Terms around those of the target's shard.
 const TERMS: [u64; 6] = [0, 5, 6, 6, 7, u64::MAX];
-/// Indexes around its log.
+/// Log indexes near the bounds of the fuzz target's Raft log.
 const INDEXES: [u64; 11] = [0, 4, 5, 6, 8, 9, 10, 11, 38, u64::MAX - 1, u64::MAX];
 /// All message types, and one that does not exist.
 const KINDS: Range<u64> = 0..20;

@@ -71,7 +71,7 @@ async fn connect(cluster: &Cluster, node: usize, name: &str) -> LedgerClient {
     LedgerClient::new(config(cluster, node, name)).await.unwrap()
 }
 
-/// Sets an entity.
+/// Builds an operation that sets an entity.
 pub(crate) fn set(key: &str, value: &str) -> Operation {
     Operation::set_entity(key, value.as_bytes().to_vec())
 }
@@ -83,7 +83,7 @@ pub(crate) fn code_of<T: Debug>(outcome: Result<T, SdkError>) -> String {
     format!("{code:?}")
 }
 
-/// Retries until it succeeds.
+/// Retries `ask` until it succeeds.
 pub(crate) async fn eventually<T, E: Debug, F>(what: &str, mut ask: impl FnMut() -> F) -> T
 where
     F: Future<Output = Result<T, E>>,

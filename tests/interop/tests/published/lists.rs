@@ -25,7 +25,7 @@ async fn fill(client: &LedgerClient, namespace: i64, vault: i64) -> u64 {
     height
 }
 
-/// Reads all pages of this size.
+/// Lists all entities page by page. Returns the entities and the size of each page.
 async fn whole(
     client: &LedgerClient,
     namespace: i64,

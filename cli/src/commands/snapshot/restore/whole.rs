@@ -41,7 +41,7 @@ struct RestoreReport {
     seconds: f64,
 }
 
-/// Restores these vaults.
+/// Restores the vaults selected in `job`.
 pub(super) async fn run(job: Job<'_>) -> Result<(), Failure> {
     let Job { client, options, input, snapshot, vaults, format } = job;
     let (began, manifest) = (Instant::now(), &snapshot.manifest);
@@ -185,7 +185,7 @@ struct RestoringVault {
     vault: VaultRef,
     /// Number of blocks that the vault had before this run.
     known: u64,
-    /// Blocks to send.
+    /// Encoded blocks that have not been sent yet.
     pending: Vec<u8>,
     /// Unacknowledged requests, in order.
     in_flight: VecDeque<SentBlocks>,
