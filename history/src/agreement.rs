@@ -20,7 +20,7 @@ pub struct Agreement {
     seen: u64,
 }
 
-/// What the first witness of a block saw.
+/// The first observation of a block, against which later ones are compared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Entry {
     block_hash: Digest,
@@ -36,13 +36,13 @@ struct Entry {
     other.witness, other.block_hash, other.state_root
 )]
 pub struct Fork {
-    /// The vault.
+    /// Vault whose chain forked.
     pub vault: VaultRef,
-    /// The height.
+    /// Height at which the observed blocks differ.
     pub height: u64,
-    /// What was seen first.
+    /// First block observed at this height.
     pub first: Box<SeenBlock>,
-    /// What contradicts it.
+    /// Later observation that conflicts with `first`.
     pub other: Box<SeenBlock>,
 }
 

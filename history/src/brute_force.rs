@@ -51,7 +51,7 @@ fn may_be_first(next: &Operation, rest: &[&Operation]) -> bool {
     })
 }
 
-/// What a register that holds `held` returns, and what it holds afterwards.
+/// Executes a call on a register with value `held`. Returns the response and the new value.
 fn perform<'a>(call: &'a Call, held: Option<&'a [u8]>) -> (Answer, Option<&'a [u8]>) {
     let written = Answer::Written { height: 0 };
     match call {

@@ -65,9 +65,9 @@ pub enum KeyFinding {
 /// on the key are unconstrained.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Window {
-    /// The vault.
+    /// Vault that contains the key.
     pub vault: VaultRef,
-    /// The key.
+    /// Key whose history is not linearizable.
     pub key: String,
     /// The operations that contradict each other, in the order in which they began.
     pub operations: Vec<Operation>,
@@ -93,7 +93,7 @@ struct Key<'a> {
     name: &'a str,
     operations: Vec<&'a Operation>,
     steps: Vec<Step>,
-    /// Configurations visited by its longest search.
+    /// Number of configurations visited by the longest search for this key.
     configurations: usize,
 }
 

@@ -9,12 +9,12 @@ use ledger_types::{Digest, VaultRef};
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct Operation {
-    /// The client; it has at most one operation in progress.
+    /// Client that issued the operation. A client has at most one operation in progress.
     pub client: u32,
     pub vault: VaultRef,
     pub key: String,
     pub call: Call,
-    /// When the client sent it.
+    /// Time at which the client sent the request, in nanoseconds.
     pub invoked_ns: u64,
     pub outcome: Outcome,
 }
@@ -29,7 +29,7 @@ pub enum Call {
     Create(Vec<u8>),
     /// Set the key to a unique value if it holds another one.
     Replace {
-        /// The value that it must hold.
+        /// Value that the key must currently have.
         expected: Vec<u8>,
         value: Vec<u8>,
     },
@@ -42,13 +42,13 @@ pub enum Call {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub enum Outcome {
-    /// It was acknowledged.
+    /// The operation was acknowledged.
     Done {
         /// When the response arrived.
         returned_ns: u64,
         answer: Answer,
     },
-    /// It definitely had no effect and never will.
+    /// The operation definitely had no effect and never will.
     Failed,
     /// The outcome is indeterminate: the operation may take effect at any time after the call, or never.
     Unknown,
@@ -75,12 +75,12 @@ pub struct SeenBlock {
     pub vault: VaultRef,
     pub height: u64,
     pub block_hash: Digest,
-    /// The state root that it commits to.
+    /// State root in the block's header.
     pub state_root: Digest,
 }
 
 impl Call {
-    /// The value that it writes if it takes effect; none for deletes and reads.
+    /// The value that the call writes if it takes effect; `None` for deletes and reads.
     pub fn value(&self) -> Option<&[u8]> {
         match self {
             Call::Set(value) | Call::Create(value) | Call::Replace { value, .. } => Some(value),

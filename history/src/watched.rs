@@ -14,9 +14,9 @@ use crate::record::SeenBlock;
 pub struct Watch {
     /// The watcher, as [`SeenBlock::witness`] names it.
     pub witness: String,
-    /// The vault.
+    /// Vault being watched.
     pub vault: VaultRef,
-    /// The height at which it began.
+    /// Height at which the watch started.
     pub first: u64,
     /// The last height that the watcher had to receive, inclusive: the watch ran until it did or was overdue.
     pub last: u64,

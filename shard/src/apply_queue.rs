@@ -29,7 +29,7 @@ const READ_WINDOW: Duration = Duration::from_millis(200);
 /// Whether entries may wait for a larger batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Urgency {
-    /// A caller, a watch or the cluster itself waits for them.
+    /// A caller, a watch or the cluster itself is waiting for the entries.
     Awaited,
     Deferrable,
 }
@@ -80,7 +80,7 @@ impl Backlog {
 pub(crate) struct ApplyQueue {
     quantum_bytes: u64,
     backlogs: BTreeMap<ShardId, Backlog>,
-    /// The rest of the current round.
+    /// Work remaining in the current round-robin round.
     scheduled: VecDeque<ApplyWork>,
     busy_until: Instant,
     read_until: HashMap<ShardId, Instant>,

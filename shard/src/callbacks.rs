@@ -7,11 +7,11 @@ use ledger_types::{ShardId, VaultRef};
 /// An applied command: its log position and its result.
 #[derive(Clone, PartialEq, Debug)]
 pub struct AppliedCommand {
-    /// The shard.
+    /// Shard that applied the command.
     pub shard: ShardId,
     /// Index of the command's entry in the shard's log.
     pub index: u64,
-    /// Its result, the same on every replica.
+    /// Result of the command, identical on every replica.
     pub result: CommandResult,
 }
 

@@ -71,7 +71,7 @@ struct ShardWindow<T> {
 }
 
 impl<T> ShardWindow<T> {
-    /// Admits queued proposals, one per vault and turn, while the windows have room.
+    /// Admits queued proposals round-robin, one per vault, while the admission windows have capacity.
     fn admit(&mut self, admitted: &mut Vec<(Claim, T)>) {
         let mut blocked = 0;
         while self.in_flight < SHARD_WINDOW && blocked < self.turns.len() {
@@ -94,7 +94,7 @@ impl<T> ShardWindow<T> {
     }
 }
 
-/// Proposals of type `T` that wait for room in their windows. Keeps nothing for idle shards and vaults.
+/// Proposals of type `T` that wait for capacity in their admission windows. Keeps no state for idle shards and vaults.
 pub(crate) struct FairQueue<T> {
     shards: HashMap<ShardId, ShardWindow<T>>,
 }

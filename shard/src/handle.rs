@@ -72,7 +72,7 @@ impl ShardHandle {
         self.shared.clock.now()
     }
 
-    /// The monotonic part of that time, which deadlines refer to.
+    /// Monotonic time of the driver's clock in milliseconds, which deadlines refer to.
     pub fn monotonic_ms(&self) -> u64 {
         self.shared.clock.monotonic_ms()
     }

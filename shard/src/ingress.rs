@@ -126,7 +126,7 @@ pub(crate) enum ExclusiveJob {
 pub(crate) enum Event {
     Propose {
         shard: ShardId,
-        /// `None` bypasses the admission windows.
+        /// The proposal's share of the fair queue's admission windows; `None` bypasses them.
         claim: Option<Claim>,
         proposal: Proposal,
     },

@@ -42,7 +42,7 @@ pub(crate) struct LogBatch {
     pub(crate) truncations: Vec<TruncateLog>,
     /// Rows of other modules that become durable with the batch.
     pub(crate) rows: Vec<RowWrite>,
-    /// Called once those rows are durable.
+    /// Callbacks to run once `rows` are durable.
     pub(crate) completions: Vec<RowsCompletion>,
 }
 
@@ -100,7 +100,7 @@ impl LogSink {
         let mut batch = self.store.batch(entry_bytes + 128 * log_batches.len());
         for log_batch in log_batches {
             let is_damaged = |one: &&TruncateLog| one.replaced.is_some();
-            // First, because the step may have a newer hard state.
+            // Must come first, because the step may have a newer hard state.
             for one in log_batch.truncations.iter().filter(is_damaged) {
                 add_truncation(&mut batch, one);
             }

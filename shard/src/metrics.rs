@@ -86,7 +86,7 @@ counters! {
         sync_ns: AtomicU64,
         /// Syncs whose disk time was measured.
         disk_syncs: AtomicU64,
-        /// Disk time of these syncs in nanoseconds, excluding the time that the thread waited for a CPU.
+        /// Total disk time of the measured syncs in nanoseconds, excluding the time that the thread waited for a CPU.
         disk_sync_ns: AtomicU64,
         sync_ns_max: AtomicU64,
         /// Syncs by the number of shards that waited for them: bucket `i` counts those with `2^i` up to `2^(i+1)-1` shards,

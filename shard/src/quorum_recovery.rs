@@ -170,7 +170,7 @@ impl RecoveringReplica<'_> {
         rest.map_err(|error| RecoveryError::Apply(error.to_string()))
     }
 
-    /// Closes the shard's vaults until their recovery blocks.
+    /// Makes the shard's vaults reject writes until each has its recovery block.
     fn close_vaults(&self) -> Result<(), RecoveryError> {
         let view = StoreView::live(self.store);
         let vaults = owned_vaults(&view, self.recovery.shard)?;

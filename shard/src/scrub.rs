@@ -168,7 +168,7 @@ impl Scrub<'_> {
 
     /// Scrubs the node-local rows. Logs an error and returns true if they are corrupt: no other node has a copy.
     fn own_rows(&self, rate: u64) -> Result<bool, Shutdown> {
-        // Their keys are text.
+        // The keys of node-local rows are text.
         let all = (Vec::new(), vec![u8::MAX]);
         match self.range(Family::Meta, all, rate)? {
             Err(error) if !is_transient_error(&error.to_string()) => {

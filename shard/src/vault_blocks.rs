@@ -30,7 +30,7 @@ use crate::reads::{StoreView, first_key};
 use crate::snapshots::owned_vaults::{StoredShards, split_owned_row};
 use crate::store::{BadBlock, Store, StoreError};
 
-/// Greater than every key.
+/// Upper bound that sorts after every key.
 const END: &[u8] = &[u8::MAX; 32];
 /// Length of the longest keys, which are those of the shards' tables.
 const KEY_BYTES: usize = 1 + 8 + VaultRef::LEN;

@@ -21,11 +21,12 @@ const LULL_US: Micros = 4_000_000;
 pub struct Action {
     /// Simulated time in microseconds.
     pub at_us: u64,
-    /// What happens.
+    /// Action to execute.
     pub act: Act,
 }
 
-/// What happens. Node indexes start at 0 and stay the same when a node is replaced after losing its disk.
+/// A request, fault or heal action. Node indexes start at 0 and stay the same when a node is replaced after losing its
+/// disk.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Act {
@@ -45,7 +46,7 @@ pub struct Request {
     pub client: u32,
     /// Index in the list of vaults.
     pub vault: u32,
-    /// The operation.
+    /// Operation that the client requests.
     pub kind: RequestKind,
     /// Number of the key.
     pub key: u32,
@@ -95,7 +96,7 @@ pub struct FaultAction {
     pub fault: Fault,
     /// The affected node.
     pub node: u32,
-    /// Another node, or a bit set of nodes.
+    /// Second node involved in the fault, or a bit set of nodes.
     pub other: u32,
     /// The affected shard.
     pub group: u32,

@@ -23,13 +23,13 @@ pub(crate) struct LostMember {
 }
 
 impl ShardPlan {
-    /// True if the member at `place` has lost its disk and was not replaced yet.
+    /// True if the member in node slot `place` has lost its disk and was not replaced yet.
     fn is_lost(&self, place: usize) -> bool {
         let is_changing = matches!(self.change, Some(Change::Replace { old, lost: Some(_), .. }) if old.0 == place);
         is_changing || self.lost.iter().any(|one| one.place == place)
     }
 
-    /// The slot that is receiving a new replica.
+    /// The node slot that is receiving a new replica.
     fn incoming(&self) -> Option<usize> {
         match self.change {
             Some(Change::Replace { place, .. } | Change::Learn { place, .. }) => Some(place),
@@ -47,7 +47,7 @@ impl ShardPlan {
 }
 
 impl World {
-    /// True if the disk at `place` may be lost now.
+    /// True if the disk in node slot `place` can be lost now without exceeding any shard's fault tolerance.
     pub(crate) fn may_lose(&self, place: usize) -> bool {
         !self.is_second_fault_of_moving(place)
             && self.plans.iter().all(|plan| {
@@ -186,7 +186,8 @@ impl World {
         plan.is_lost(place) || self.nodes[place].is_lost
     }
 
-    /// True if the replica at `place` has applied its own removal. The membership change may still be in progress.
+    /// True if the replica in node slot `place` has applied its own removal. The membership change may still be in
+    /// progress.
     fn has_left(&self, place: usize, shard: ShardId) -> bool {
         let node = &self.nodes[place];
         boot::shard_row(&node.disk, shard)
@@ -276,7 +277,7 @@ impl World {
     }
 }
 
-/// True if the replica at `place` is being replaced.
+/// True if the replica in node slot `place` is being replaced.
 fn is_leaving(plan: &ShardPlan, place: usize) -> bool {
     matches!(plan.change, Some(Change::Replace { old: (there, _), .. }) if there == place)
 }

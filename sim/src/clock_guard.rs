@@ -16,7 +16,7 @@ const SKEW_MAX_NS: u64 = 500_000_000;
 /// Interval between checks, as in production.
 const CHECK_MS: u64 = 250;
 
-/// A process's state between checks of its clock.
+/// State of a process's periodic clock skew check.
 #[derive(Default)]
 pub(crate) struct ClockGuard {
     checked_ms: u64,

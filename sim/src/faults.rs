@@ -59,7 +59,7 @@ pub enum Fault {
     Learner,
     /// Leadership is transferred.
     Transfer,
-    /// A node is asked to campaign.
+    /// A node is told to start an election.
     Campaign,
     /// Bits of messages flip in transit.
     Noise,
@@ -74,7 +74,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Its name in reports.
+    /// Name of the fault in reports.
     pub fn name(self) -> String {
         self.to_possible_value().expect("none is hidden").get_name().to_owned()
     }
@@ -283,7 +283,7 @@ impl World {
         true
     }
 
-    /// Crashes the process at `place`; the first `kept` unsynced batches survive.
+    /// Crashes the process in node slot `place`; the first `kept` unsynced batches survive.
     fn crash(&mut self, place: usize, kept: u64) {
         let node = &mut self.nodes[place];
         node.process = None;

@@ -30,9 +30,9 @@ use crate::swarm::Swarm;
 use crate::workload::{EPOCH, Waiter};
 use crate::world::{Phase, World};
 
-/// Two shards on the same nodes.
+/// Two shards whose replicas are colocated on the same nodes.
 const SIBLINGS: [ShardId; 2] = [ShardId(1), ShardId(2)];
-/// A third one, on any nodes.
+/// A third shard, whose replicas may be on any nodes.
 const FAR: ShardId = ShardId(3);
 /// Probability per poll, per million, that an operator requests a move.
 const MOVE_REQUEST_PPM: u64 = 300_000;
@@ -285,7 +285,7 @@ impl World {
         self.propose_move(shard, command);
     }
 
-    /// An operator asks for a move of one vault, or of all that are in its shard.
+    /// Simulates an operator's request to move one vault, or all vaults of its shard.
     fn ask_for_move(&mut self) {
         let chance = &mut self.hand_overs.chance;
         if !chance.hits(MOVE_REQUEST_PPM) {

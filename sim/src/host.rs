@@ -15,7 +15,7 @@ use crate::node::{ApplyJob, LogJob, Process, SeenStatus};
 use crate::world::{Phase, Sabotage, Work, World};
 
 impl World {
-    /// Passes an input to the node at `place`, if it runs.
+    /// Passes an input to the node in slot `place`, if it is running.
     pub(crate) fn give(&mut self, place: usize, input: Input) {
         if let Some((shard, needs_leader)) = needed_shard(&input) {
             self.open(place, shard, needs_leader);
@@ -187,7 +187,7 @@ impl World {
         }
     }
 
-    /// Starts the process at `place` from its disk.
+    /// Starts the process in node slot `place` from its disk.
     pub(crate) fn boot(&mut self, place: usize) {
         let drift = self.draw_drift();
         let base_us = self.disks.below(3_600_000_000);

@@ -41,7 +41,7 @@ pub(crate) struct MessageForger {
     is_plain: bool,
     /// Earlier messages: sender, receiver, message.
     heard: VecDeque<(NodeId, NodeId, RaftMessage)>,
-    /// No forged or corrupted message has been sent yet.
+    /// True until the first forged or corrupted message is sent.
     pub(crate) is_honest: bool,
 }
 
@@ -51,7 +51,7 @@ impl MessageForger {
         MessageForger { chance, noise: 0, is_plain: false, heard: VecDeque::new(), is_honest: true }
     }
 
-    /// From now on, bits flip in this many messages per million.
+    /// Starts flipping bits in `per_million` of every million messages.
     pub(crate) fn begin_noise(&mut self, per_million: u64, is_plain: bool) {
         (self.noise, self.is_plain, self.is_honest) = (per_million, is_plain, false);
     }

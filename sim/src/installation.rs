@@ -23,14 +23,14 @@ use crate::world::World;
 /// One in this many snapshot failures happens during installation.
 const FAILS_ONE_IN: u64 = 4;
 
-/// What an installation replaces.
+/// Scope of a snapshot installation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// Vaults whose local state is older, and the log.
+    /// Replaces the log, and the vaults whose local state is older.
     Newer = 1,
-    /// All vaults, because local rows are corrupt, and the log.
+    /// Replaces the log and all vaults, because local rows are corrupt.
     Everything = 2,
-    /// All vaults, but not the log.
+    /// Replaces all vaults, but keeps the log.
     State = 3,
 }
 
@@ -39,7 +39,7 @@ pub(crate) enum Kind {
 pub(crate) struct Installation {
     pub(crate) wanted: InstallSnapshot,
     pub(crate) kind: Kind,
-    /// Decided in the first step.
+    /// Vaults to replace, determined in the first step of the installation.
     pub(crate) plan: Plan,
 }
 
@@ -221,7 +221,7 @@ impl World {
         let process = node.process.as_mut().expect("it installs");
         self.counts.replicas_repaired += u64::from(process.damaged.remove(&shard).is_some());
         if *keeps_log {
-            // Its previously applied state is gone, and the entries are reapplied.
+            // The replica's applied state was replaced, and the entries are reapplied.
             process.applied.retain(|(_, applied_by, _)| applied_by != replica_id);
             self.checker.state_replaced(*replica_id, index);
             return self.give(place, Input::Repaired { shard, is_done: true });

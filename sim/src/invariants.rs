@@ -28,7 +28,7 @@ pub(crate) type CheckResult = Result<(), (&'static str, String)>;
 const REMEMBERED_MAX: usize = 2048;
 /// Entries that a log may hold beyond its cap.
 const CAP_SLACK: u64 = 64;
-/// Consecutive checks in which a log may exceed that limit while no snapshot needs it.
+/// Number of consecutive checks in which a log may exceed its cap plus `CAP_SLACK` while no snapshot needs it.
 const LONG_CHECKS_MAX: u32 = 300;
 
 /// The durable state of a replica.
@@ -41,7 +41,7 @@ struct DurableState {
     hard_state: HardState,
     applied: u64,
     applied_seen: u64,
-    /// Consecutive checks in which its log was too long.
+    /// Number of consecutive checks in which the replica's log was too long.
     long_checks: u32,
 }
 

@@ -121,7 +121,7 @@ impl World {
             let Some(&old) = self.plans[number].members.get(&lost) else { continue };
             self.checker.buried(old);
             match &mut self.plans[number].change {
-                // It is being replaced already.
+                // The member is already being replaced.
                 Some(Change::Replace { old: leaving, lost, .. }) if leaving.1 == old => {
                     *lost = Some(old_id);
                 }
@@ -256,7 +256,7 @@ impl World {
         Some((place, status.filter(|status| status.role == Role::Leader)?))
     }
 
-    /// Asks each shard's leader for the next step of its membership change.
+    /// Submits the next step of each shard's membership change to its leader.
     pub(crate) fn drive_members(&mut self) {
         for number in 0..self.plans.len() {
             self.replace_next(number);

@@ -17,7 +17,7 @@ pub(crate) struct Network {
     chance: Chance,
     pace: Pace,
     links: Vec<Vec<Link>>,
-    /// Messages lost in addition to the swarm's rate, per million.
+    /// Messages dropped per million, in addition to the run's base loss rate.
     pub(crate) extra_drop: u64,
     pub(crate) is_healed: bool,
 }

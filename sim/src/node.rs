@@ -52,15 +52,15 @@ pub(crate) struct Node {
     pub(crate) slow_syncs: u32,
     /// The disk is lost: the node stays down until it is replaced.
     pub(crate) is_lost: bool,
-    /// Its replicas then move to other nodes where possible.
+    /// True if the replicas of a lost disk move to other nodes where possible.
     pub(crate) moves_away: bool,
 }
 
-/// State that a crash destroys.
+/// In-memory state of a node's process, lost in a crash.
 pub(crate) struct Process {
     pub(crate) core: NodeCore,
     pub(crate) applier: Applier,
-    /// The clocks of the nodes that it receives messages from.
+    /// Clock readings of the peers that this process receives messages from.
     pub(crate) clocks: ClusterClock,
     pub(crate) guard: ClockGuard,
     /// The known corrupt replicas; true for those whose state machine is stopped.
@@ -94,7 +94,7 @@ pub(crate) struct SeenStatus {
     pub(crate) role: Role,
     pub(crate) term: u64,
     pub(crate) conf: ConfState,
-    /// The configuration before that: the old voters may commit entries after a change until it takes effect.
+    /// The previous Raft configuration: its voters may commit entries after a change until the change takes effect.
     pub(crate) conf_before: ConfState,
 }
 
@@ -117,11 +117,11 @@ pub(crate) struct LogStage {
 /// A sync in progress.
 #[derive(Default)]
 pub(crate) struct PendingSync {
-    /// The batch it makes durable.
+    /// Number of the last disk batch that the sync makes durable.
     pub(crate) batch: u64,
-    /// The log writes that it covers.
+    /// Raft log writes that the sync covers.
     pub(crate) persist: Vec<Persist>,
-    /// Number of log batches in it.
+    /// Number of log batches that the sync covers.
     pub(crate) batches: usize,
     pub(crate) fetches: Vec<FetchLog>,
     pub(crate) installs: Vec<InstallSnapshot>,

@@ -27,7 +27,7 @@ pub(crate) type StaleReplicas = BTreeMap<(usize, ShardId), Micros>;
 /// Enables quiescence in most seeds, with pauses between requests in which it can happen.
 pub(crate) fn draw(options: &Options, swarm: &mut Swarm) {
     let mut chance = Chance::new(options.seed, Purpose::Quiescence);
-    // Each sabotage gets the load that shows it soonest.
+    // Each injected bug gets the workload that exposes it soonest.
     let breaks_waking =
         matches!(options.sabotage, Some(Sabotage::NoWakeOnSilence | Sabotage::NoWakeOnRestart));
     let is_off = chance.hits(250_000) || options.sabotage.is_some_and(|one| one.breaks_leases());
@@ -48,7 +48,7 @@ pub(crate) fn draw(options: &Options, swarm: &mut Swarm) {
     swarm.keeps_leases &= swarm.lulls < 50_000;
 }
 
-/// Leaves it to the pings to notice failed nodes: requests are rare, and a restarted replica does not campaign.
+/// Makes failure detection depend on pings: requests are rare, and a restarted replica does not campaign.
 fn make_mostly_idle(swarm: &mut Swarm) {
     (swarm.lulls, swarm.sleeps) = (300_000, true);
     for (fault, weight) in &mut swarm.weights {
@@ -59,7 +59,7 @@ fn make_mostly_idle(swarm: &mut Swarm) {
 }
 
 impl World {
-    /// True if a sabotage lets this message cross a cut link.
+    /// True if an injected bug lets this message cross a network partition.
     pub(crate) fn crosses_partitions(&self, message: &RaftMessage) -> bool {
         self.options.sabotage == Some(Sabotage::NoWakeOnSilence) && Ping::decode(message).is_some()
     }

@@ -38,7 +38,7 @@ impl Watch {
 }
 
 impl World {
-    /// Asks every node whether it is ready; if all are, every shard must survive the loss of one more disk.
+    /// Runs every node's readiness check; if all are ready, every shard must survive the loss of one more disk.
     pub(crate) fn check_readiness(&mut self) {
         let (nodes, shards) = (self.directory_nodes(), self.directory_shards());
         let mut are_ready = true;

@@ -8,7 +8,7 @@ use crate::actions::{Act, Action};
 use crate::run::with_end;
 use crate::world::{Options, Sabotage};
 
-/// Format version.
+/// Version of the action file format.
 const VERSION: u32 = 1;
 /// Maximum number of actions in a file.
 const ACTIONS_MAX: usize = 1_000_000;

@@ -6,13 +6,13 @@ use std::fmt::{self, Write as _};
 /// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Its name.
+    /// Name of the violated invariant.
     pub invariant: &'static str,
-    /// Details.
+    /// Human-readable description of the violation.
     pub detail: String,
     /// Simulated time in microseconds.
     pub at_us: u64,
-    /// Number of events before it.
+    /// Number of events processed before the violation.
     pub event: u64,
 }
 

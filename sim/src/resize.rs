@@ -63,7 +63,7 @@ pub(crate) struct Resize {
 }
 
 impl Resize {
-    /// The newest copy.
+    /// The latest version of the shard's metadata entity.
     pub(crate) fn entity(&self) -> &ShardEntity {
         self.copies.last().expect("it begins with one")
     }
@@ -73,7 +73,7 @@ impl Resize {
         self.places.iter().map(|(&replica_id, &place)| (place, replica_id)).collect()
     }
 
-    /// True if nothing else has changed the shard's members since.
+    /// True if the shard's members have not changed since this resize.
     fn is_current(&self, plan: &ShardPlan) -> bool {
         let members = self.entity().replicas.iter().map(|one| one.replica_id);
         plan.learner.is_none() && {
@@ -223,7 +223,8 @@ impl World {
         true
     }
 
-    /// Asks the leader of each shard that was ever resized for its next step, with any copy of the entity that it may have.
+    /// Runs the next step on the leader of each shard that was ever resized, with a possibly stale copy of the shard's
+    /// entity.
     pub(crate) fn drive_resizes(&mut self) {
         for number in 0..self.plans.len() {
             let plan = &self.plans[number];

@@ -17,7 +17,7 @@ use crate::swarm::Swarm;
 use crate::workload::{EPOCH, Waiter};
 use crate::world::World;
 
-/// A command that must be applied first.
+/// A setup command that must be applied before the workload starts.
 pub(crate) struct Step {
     shard: ShardId,
     command: Vec<u8>,
@@ -26,7 +26,7 @@ pub(crate) struct Step {
     pub(crate) is_done: bool,
 }
 
-/// The commands that must be applied first.
+/// The setup commands that must be applied before the workload starts.
 pub(crate) fn steps(swarm: &Swarm, hands_over: bool) -> Vec<Step> {
     let mut steps: Vec<Step> = directory(swarm, hands_over)
         .iter()

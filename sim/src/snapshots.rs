@@ -44,7 +44,7 @@ pub(crate) struct SnapshotCopy {
     rows: Vec<(Family, Rows)>,
 }
 
-/// A transfer in progress.
+/// A snapshot transfer in progress.
 pub(crate) struct Transfer {
     number: u64,
     manifest: Box<SnapshotManifest>,
@@ -224,7 +224,7 @@ impl World {
             let left = installation.plan.left.clone();
             process.installing.insert(shard, installation);
             if step == 0 {
-                // Their owners need a repair too.
+                // The shards that own the skipped corrupt vaults need a repair too.
                 left.into_iter().for_each(|owner| self.unreadable(place, owner));
             }
             if step == 1 && self.install_fails() {

@@ -39,7 +39,7 @@ impl World {
                     work.batches += 1;
                     let (damaged, others): (Vec<&TruncateLog>, Vec<&TruncateLog>) =
                         truncations.iter().partition(|one| one.replaced.is_some());
-                    // First, because the step may have a newer hard state.
+                    // Must come first, because the step may have a newer hard state.
                     for one in damaged {
                         node.logs_lost.insert(one.shard, one.index);
                         add_truncation(&mut rows, one);
@@ -220,7 +220,7 @@ impl World {
             let disk = &self.nodes[place].disk;
             match query::log_root(disk, one.vault, one.size) {
                 Ok(root) if root == one.root => self.counts.checkpoints += 1,
-                // It was purged in the same batch.
+                // The vault was purged in the same batch.
                 Err(QueryError::UnknownVault) if self.checker.may_be_purged(one.vault) => {}
                 Err(QueryError::Fault(fault)) if fault == DAMAGE => {
                     self.unreadable(place, self.owner_at(place, one.vault));

@@ -15,7 +15,7 @@ use crate::faults::Fault;
 /// Number of faults whose weights are drawn before all later parameters.
 const FIRST_FAULTS: usize = 16;
 
-/// All parameters that are drawn before a run.
+/// Randomized parameters of a run (swarm testing), generated from the seed before it starts.
 #[derive(Clone, Debug)]
 pub(crate) struct Swarm {
     pub(crate) nodes: usize,
@@ -116,7 +116,7 @@ impl Swarm {
         swarm.ends_vaults = chance.hits(250_000);
         swarm.purge_after_us = chance.pick(&[0, 5_000_000, 30_000_000]);
         swarm.writes_expire = chance.hits(500_000);
-        // Ten minutes, three hours, ten years: idempotency keys are kept for an hour.
+        // Jumps of ten minutes, three hours or ten years; idempotency keys are kept for an hour.
         swarm.wall_jump_ms = chance.pick(&[600_000, 10_800_000, 315_360_000_000]);
         swarm.sleeps = chance.hits(300_000);
         if chance.hits(150_000) {
@@ -145,7 +145,7 @@ impl Swarm {
     }
 }
 
-/// Three random slots, or all of them.
+/// Selects three random node slots, or all slots.
 fn places(chance: &mut Chance, nodes: usize) -> Vec<usize> {
     let mut places: Vec<usize> = (0..nodes).collect();
     if nodes == 3 || chance.hits(250_000) {

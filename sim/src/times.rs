@@ -17,7 +17,7 @@ const EXPIRED_MAX: usize = 20;
 const SECOND_NS: u64 = 1_000_000_000;
 
 impl World {
-    /// The time that a majority of clocks agrees on, as the node at `place` sees them.
+    /// The time that a majority of clocks agrees on, as observed by the node in slot `place`.
     fn agreed_ns(&mut self, place: usize) -> Option<u64> {
         let node = &mut self.nodes[place];
         let own = node.clock.now(self.now);

@@ -121,7 +121,7 @@ impl Clients {
         }
     }
 
-    /// A token for a response to `waiter` from the node at `place`.
+    /// Allocates a token that routes a response from the node in slot `place` to `waiter`.
     pub(crate) fn token(&mut self, place: usize, waiter: Waiter) -> Token {
         self.tokens_made += 1;
         let token = Token(self.tokens_made);

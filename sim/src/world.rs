@@ -55,7 +55,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// A run of a seed without a sabotage or trace.
+    /// Options for a run of `seed` without an injected bug or a trace.
     pub fn new(seed: u64, events: u64) -> Options {
         let (is_blind, keeps_trace, hands_over) = (false, false, false);
         Options {
@@ -100,7 +100,7 @@ pub enum Sabotage {
 }
 
 impl Sabotage {
-    /// True if it breaks a safety rule of leader leases.
+    /// True if the injected bug violates a safety rule of leader leases.
     pub fn breaks_leases(self) -> bool {
         use Sabotage::*;
         matches!(
@@ -109,7 +109,7 @@ impl Sabotage {
         )
     }
 
-    /// The name on the command line.
+    /// Name of the injected bug on the command line.
     pub fn name(self) -> String {
         self.to_possible_value().expect("none is hidden").get_name().to_owned()
     }
@@ -119,7 +119,7 @@ impl Sabotage {
 pub(crate) enum Source {
     /// Generated from the seed.
     Drawn(Box<Author>),
-    /// A list, in reverse order.
+    /// A given list of actions to replay, in reverse order.
     Given(Vec<Action>),
 }
 
@@ -165,7 +165,7 @@ pub(crate) struct World {
     pub(crate) options: Options,
     pub(crate) swarm: Swarm,
     pub(crate) now: Micros,
-    /// Ordered by time, then by scheduling order.
+    /// Pending events, ordered by time, then by scheduling order.
     queue: BTreeMap<(Micros, u64), Event>,
     scheduled: u64,
     pub(crate) events: u64,
@@ -292,7 +292,7 @@ impl World {
         self.at(self.now + wait_us, event);
     }
 
-    /// Schedules work of the process at `place`.
+    /// Schedules work for the process in node slot `place`.
     pub(crate) fn work_after(&mut self, place: usize, wait_us: Micros, work: Work) {
         let boot = self.nodes[place].boot;
         self.after(wait_us, Event::Work { place, boot, work });

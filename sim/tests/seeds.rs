@@ -122,7 +122,7 @@ fn vaults_change_hands_while_everything_goes_wrong() {
     assert!(counts.changes_done > 50, "members change in between: {}", counts.changes_done);
 }
 
-/// The first seed that finds a sabotage.
+/// Finds the first seed that detects an injected bug.
 fn find(sabotage: Sabotage, is_blind: bool) -> (Options, Outcome) {
     for seed in 1..=SEEDS_TO_FIND {
         let mut options = Options::new(seed, EVENTS);

@@ -31,7 +31,7 @@ pub(super) enum Effect {
 }
 
 impl Effect {
-    /// The value afterwards; `None` if the effect is impossible here.
+    /// The register's value after this effect; `None` if the effect is impossible on `held`.
     fn on(self, held: RegisterValue) -> Option<RegisterValue> {
         match self {
             Effect::Put(value) => Some(value),
@@ -42,7 +42,7 @@ impl Effect {
         }
     }
 
-    /// True if it changes nothing.
+    /// True if the effect leaves the register unchanged.
     pub(super) fn is_read(self) -> bool {
         matches!(self, Effect::See(_) | Effect::SeeOther(_))
     }
@@ -52,7 +52,7 @@ impl Effect {
         matches!(self, Effect::Put(_))
     }
 
-    /// The value that it writes, if it is a write.
+    /// The value that the effect writes; `None` for a read.
     pub(super) fn written(self) -> Option<RegisterValue> {
         match self {
             Effect::Put(value) | Effect::Create(value) | Effect::Replace(_, value) => Some(value),
@@ -74,7 +74,7 @@ impl Effect {
 pub(super) struct Step {
     pub effect: Effect,
     pub invoked_ns: u64,
-    /// When it returned; none if it is unknown whether and when it took effect.
+    /// Time at which the operation returned; `None` if its outcome is unknown.
     pub returned_ns: Option<u64>,
     pub operation: usize,
 }
@@ -86,7 +86,7 @@ pub(super) enum SearchOutcome {
     Legal,
     /// There is no legal order.
     Illegal,
-    /// The limit was reached.
+    /// The search ran out of budget.
     NotDecided,
 }
 

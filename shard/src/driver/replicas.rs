@@ -38,7 +38,7 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    /// `others` are the replicas that do not start immediately. The corrupt ones do not count as hibernated.
+    /// Tracks `others`, the replicas that do not start immediately. Corrupt ones do not count as hibernated.
     pub(super) fn new(others: &[ReplicaStatus], store: Arc<Store>, node: NodeId) -> Replicas {
         let whole = others.iter().filter(|status| !status.is_damaged);
         let hibernated = whole.map(|status| status.shard).collect();

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::ShardHandle;
 
-/// What has changed in the status table.
+/// Tracks changes to the replica status table.
 #[derive(Debug, Default)]
 pub(crate) struct StatusChanges {
     version: AtomicU64,

@@ -53,7 +53,7 @@ impl StatusEntry {
 /// The status of every local replica.
 pub(crate) type StatusTable = RwLock<BTreeMap<ShardId, StatusEntry>>;
 
-/// The driver's side of the table.
+/// Write access to the status table, held by the driver.
 #[derive(Debug)]
 pub(crate) struct StatusWriter {
     table: Arc<StatusTable>,

@@ -51,15 +51,15 @@ const FLUSH_BYTES: usize = 16 << 20;
 /// Called with a record's key and value.
 type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), SnapshotError> + 'a;
 
-/// What an installation replaces.
+/// Scope of a snapshot installation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// Vaults whose local state is older, and the log.
+    /// Replaces the log, and the vaults whose local state is older.
     Newer = 1,
-    /// All vaults of the shard, because local rows are corrupt, and the log.
+    /// Replaces the log and all vaults of the shard, because local rows are corrupt.
     Everything = 2,
-    /// All vaults of the shard, but not the log.
+    /// Replaces all vaults of the shard, but keeps the log.
     State = 3,
 }
 
@@ -133,7 +133,7 @@ pub(super) struct Install<'a> {
     plan: Plan,
 }
 
-/// What an installation does with the vaults.
+/// The vaults that an installation replaces, drops or skips.
 #[derive(Default)]
 struct Plan {
     /// The snapshot's vaults to install; the local state of the others is at least as new.

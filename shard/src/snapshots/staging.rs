@@ -89,7 +89,7 @@ impl SnapshotStore {
         let mut present = Vec::with_capacity(manifest.files.len());
         for (number, line) in (0..).zip(&manifest.files) {
             let found = fs::metadata(file_path(&directory, number)).map_or(0, |found| found.len());
-            // Longer than expected: discard it.
+            // The file is longer than expected: discard it.
             present.push(if found <= line.bytes { found } else { 0 });
         }
         let (store, manifest) = (self.clone(), manifest.clone());

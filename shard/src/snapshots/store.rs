@@ -136,7 +136,7 @@ impl SnapshotStore {
         let path = file_path(&self.outgoing_directory(id), file);
         let read = File::open(&path).and_then(|open| open.read_exact_at(&mut chunk, offset));
         if let Err(error) = read {
-            // Released between the check and the read.
+            // The snapshot was released between the check and the read.
             return match self.outgoing(id) {
                 None => Err(SnapshotError::Unknown(id)),
                 Some(_) => Err(SnapshotError::file("read", &path)(error)),

@@ -43,7 +43,7 @@ pub(super) fn verify(directory: &Path, manifest: &SnapshotManifest) -> Result<()
     Ok(())
 }
 
-/// One verification.
+/// State of one snapshot verification.
 struct Check<'a> {
     rows: &'a StagedRows,
     manifest: &'a SnapshotManifest,
@@ -82,7 +82,7 @@ impl Check<'_> {
             match &next {
                 Some((of, _)) if *of < vault => return Err(not_owned(*of).into()),
                 Some((of, row)) if *of == vault => self.line(vault, line, row)?,
-                // Another shard has adopted it.
+                // Another shard has adopted the vault.
                 _ if is_released => continue,
                 _ => return Err(wrong("the vault row is missing").into()),
             }

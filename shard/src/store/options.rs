@@ -236,7 +236,8 @@ fn family_options(family: Family, config: &StoreConfig, memory: &SharedMemory) -
         options.set_bottommost_compression_type(DBCompressionType::Lz4);
     }
     if has_point_lookups(family) {
-        // New keys and fresh idempotency keys are absent, and a filter answers that without a skiplist search.
+        // Most lookups are for absent keys (new entities, fresh idempotency keys); a Bloom filter avoids the skiplist
+        // search.
         options.set_memtable_prefix_bloom_ratio(0.02);
         options.set_memtable_whole_key_filtering(true);
     }

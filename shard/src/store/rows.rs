@@ -268,7 +268,7 @@ impl StoreBatch<'_> {
 /// Serializes access to the write-ahead log.
 #[derive(Debug, Default)]
 pub(super) struct LogGate {
-    /// A write or sync failed.
+    /// True once a write or sync of the write-ahead log has failed.
     has_failed: Mutex<bool>,
     /// Held during a sync; writes continue meanwhile.
     syncing: Mutex<()>,

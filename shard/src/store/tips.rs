@@ -19,7 +19,7 @@ const TIPS_MAX: usize = 16_384;
 /// An encoded vault row.
 pub(crate) type Tip = Arc<[u8]>;
 
-/// What a write does to vault rows.
+/// Changes that a write batch makes to vault rows.
 #[derive(Default)]
 pub(super) struct TipChanges {
     /// The new rows in the order of the batch; `None` deletes one.

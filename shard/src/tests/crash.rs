@@ -26,7 +26,7 @@ fn copy_without(from: &Path, to: &Path, lost: u64) {
 fn crash_and_check(all: &ScriptedCluster, step: usize, acknowledged: &[(u64, String)]) {
     let root = TempDir::new().unwrap();
     for (node, place) in all.nodes.iter().zip(NODES) {
-        // Everything, nothing, or a part that ends within a record.
+        // Lose all unsynced bytes, none, or a part that ends within a record.
         let lost = match (step / STRIDE + place as usize) % 3 {
             0 => 0,
             1 => node.unsynced_bytes,

@@ -85,7 +85,7 @@ fn check_shard_leaves_and_returns(mode: DriverMode) {
     all.wait_until_quiescent();
     all.assert_equal_state();
 
-    // It behaves like any other: it is there after a restart, and its vote counts.
+    // The new replica survives a restart, and its vote counts.
     drop(handle);
     all.kill(node);
     all.start_node(node);

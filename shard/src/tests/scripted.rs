@@ -42,7 +42,7 @@ pub(super) struct ScriptedNode {
     before: MetricsReading,
 }
 
-/// Three nodes.
+/// A three-node cluster that the test advances step by step.
 pub(super) struct ScriptedCluster {
     pub(super) nodes: Vec<ScriptedNode>,
     clock: Arc<ManualClock>,

@@ -18,7 +18,7 @@ use crate::world::World;
 /// The moves in progress and the owners of vaults, as one replica has them.
 #[derive(Clone, Default)]
 pub(super) struct Directory {
-    /// The height of `_system` on that replica.
+    /// Block height of `_system` on the replica that was read.
     pub(super) height: u64,
     pub(super) hand_overs: Vec<HandOverEntity>,
     pub(super) relocations: Vec<RelocationEntity>,
@@ -80,7 +80,7 @@ fn read_fault(error: QueryError) -> ReadFault {
 }
 
 impl World {
-    /// The metadata in the replica of `_system` at `place`. It may be stale.
+    /// Reads the metadata from the `_system` replica in node slot `place`. It may be stale.
     pub(super) fn directory_at(&self, place: usize) -> Result<Directory, QueryError> {
         let disk = &self.nodes[place].disk;
         let is_partial = self.is_installing(place, ShardId::SYSTEM)

@@ -41,16 +41,17 @@ pub(super) struct Task {
 struct Confirmation {
     /// Boot number of the reporting process.
     boot: u64,
-    /// One for each vault of the record.
+    /// Released tip of each vault in the ownership transfer.
     tips: Vec<ReleasedTip>,
     is_durable: bool,
 }
 
-/// What a driver asks `_system` to decide: the tips if all nodes have confirmed them, or that the source keeps its vaults.
+/// The decision proposed to `_system`: the tips if all nodes have confirmed them, or `None` if the source keeps its
+/// vaults.
 type Decision = Option<Vec<ReleasedTip>>;
 
 impl World {
-    /// Takes the next step of every move that is recorded at `place`, if the node there leads `_system`.
+    /// Advances every vault move known to the node in slot `place`, if that node leads `_system`.
     pub(super) fn drive_from(&mut self, place: usize) {
         let Some(directory) = self.led_directory(place) else {
             return self.hand_overs.tasks.retain(|(at, _), _| *at != place);

@@ -74,7 +74,8 @@ impl World {
             && !boot::shards(disk).contains(&owner.0)
     }
 
-    /// Creates, moves and removes transit shards as the records say.
+    /// Creates, moves and removes transit shards (temporary shards that carry vaults to other nodes) to match the
+    /// metadata.
     pub(super) fn place_transits(&mut self) {
         for relocation in self.hand_overs.directory.relocations.clone() {
             self.remove_learners([relocation.source, relocation.target]);

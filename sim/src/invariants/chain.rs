@@ -34,11 +34,11 @@ pub(crate) struct Chain {
     ever_expiring: BTreeSet<String>,
     /// The greatest height that was reported to any client.
     known: u64,
-    /// What was requested and reported about the vault's deletion.
+    /// Deletion requests and responses seen for the vault.
     end: End,
 }
 
-/// What clients know about a vault's deletion.
+/// Progress of a vault's deletion, as observed by clients.
 #[derive(Default)]
 struct End {
     /// When a client first requested the deletion.

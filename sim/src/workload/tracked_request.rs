@@ -10,7 +10,7 @@ use crate::clock::Micros;
 pub(crate) enum DeletionStep {
     /// The vault accepts no more writes.
     Delete,
-    /// Its rows are removed.
+    /// The vault's rows are removed.
     Purge,
 }
 
@@ -30,29 +30,29 @@ pub(crate) enum State {
 /// A request with everything that is known about it.
 pub(crate) struct TrackedRequest {
     pub(crate) client: usize,
-    /// The owner that the current attempt is for.
+    /// Shard that the current attempt is sent to, as the vault's presumed owner.
     pub(crate) shard: ShardId,
-    /// The epoch in which that shard owns the vault.
+    /// Ownership epoch that the current attempt assumes.
     pub(crate) owner_epoch: OwnerEpoch,
     pub(crate) vault: VaultRef,
     pub(crate) dedup: Dedup,
     pub(crate) operations: Vec<Operation>,
     pub(crate) kind: RequestKind,
-    /// It deletes or purges the vault.
+    /// Set if the request deletes or purges the vault.
     pub(crate) ending: Option<DeletionStep>,
     /// The vault was known to be deleted when the request was made.
     pub(crate) is_late: bool,
     pub(crate) key: String,
     /// The greatest height of the vault that any client knew when the request was made.
     pub(crate) floor: u64,
-    /// Its height and position in the vault's chain.
+    /// Block height and position of the request's transaction in the vault's chain.
     pub(crate) placed: Option<(u64, u32)>,
     pub(crate) state: State,
     pub(super) begun: Micros,
     pub(super) attempt: u32,
     pub(super) node: usize,
     pub(super) repeats: bool,
-    /// It may be in a replica's log.
+    /// True if the request may be in a replica's Raft log.
     pub(crate) may_be_logged: bool,
 }
 

@@ -10,7 +10,7 @@ fn receive_resumes_after_disconnect_and_restart() {
     let snapshots = node.snapshots();
     let mut staging = snapshots.receive(&manifest).unwrap();
     assert_eq!(staging.next(), Some((0, 0)));
-    // Into the middle of a later file.
+    // Stop the transfer in the middle of a later file.
     while staging.next().is_some_and(|(file, offset)| file == 0 || offset == 0) {
         assert!(!transfer(&outgoing, &mut staging, 1));
     }

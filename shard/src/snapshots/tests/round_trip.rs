@@ -32,7 +32,7 @@ fn installed_snapshot_matches_source_byte_for_byte() {
     let metrics = all.node.metrics.snapshot();
     assert_eq!(metrics.snapshot_bytes_in, all.manifest.bytes());
     assert_eq!(all.source.metrics.snapshot().snapshot_bytes_out, all.manifest.bytes());
-    // Both continue identically.
+    // Both nodes apply further entries identically.
     let next = entry(67, &[write(VAULTS[0], 9999, vec![set("key1", b"after".to_vec())])]);
     all.source.apply(SHARD, std::slice::from_ref(&next));
     all.node.apply(SHARD, &[next]);
