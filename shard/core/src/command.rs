@@ -51,7 +51,7 @@ pub use write::WriteCommand;
 /// A kind of replicated command. Each also has public `encode` and `decode` methods for its body. `decode` rejects
 /// anything that must not enter the log, including trailing bytes.
 pub(crate) trait ReplicatedCommand: Sized {
-    /// The vaults that accept it.
+    /// Vaults that accept this kind of command.
     const SCOPE: Scope;
 
     /// The lowest feature level at which the command may be proposed. A new kind uses the level introduced with it, at
@@ -155,7 +155,7 @@ pub(crate) struct CommandContext<'a> {
     pub rules: Rules,
     /// The command's index in the entry.
     pub position: u32,
-    /// The owner epoch under which it was proposed.
+    /// Owner epoch under which the command was proposed.
     pub owner_epoch: OwnerEpoch,
     pub batch: &'a mut VaultBatch,
     /// The block that the entry adds to the vault, if a command has started one.
@@ -321,13 +321,13 @@ pub fn check_entry_data(data: &[u8], known_level: u16) -> Result<(), DecodeError
 pub struct CheckedCommand {
     /// The command's kind.
     pub kind: CommandKind,
-    /// The vault it changes.
+    /// Vault that the command changes.
     pub vault: VaultRef,
     /// The command adds persistent data and therefore needs free disk space on the shard's voters.
     pub adds_data: bool,
     /// The lowest feature level of a cluster in which it may be proposed.
     pub first_level: u16,
-    /// Estimated work to apply it, in small operations; at least 1.
+    /// Estimated cost of applying the command, in small operations; at least 1.
     pub cost: u64,
 }
 

@@ -28,11 +28,11 @@ pub const VAULTS_PER_STEP: usize = 64;
 /// A vault that a shard has released.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReleasedVault {
-    /// The vault.
+    /// Vault that was released.
     pub vault: VaultRef,
-    /// The shard that released it.
+    /// Shard that released the vault.
     pub shard: ShardId,
-    /// The epoch that ended.
+    /// Owner epoch that ended with the release.
     pub owner_epoch: OwnerEpoch,
 }
 

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 /// How much free space a disk has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum DiskRoom {
-    /// Enough for new data.
+    /// The disk has enough free space for new data.
     #[default]
     Ample,
     /// Enough for deletions, elections and checkpoints, not for new data.
@@ -62,7 +62,7 @@ pub struct SyncComparison {
     is_slow: bool,
     /// Since when the measurements contradict `is_slow`.
     contradicted_since_ms: Option<u64>,
-    /// When the disk became slow, newest last.
+    /// Times at which the disk became slow, newest last.
     slow_at_ms: VecDeque<u64>,
 }
 
@@ -96,7 +96,7 @@ impl SyncComparison {
         self.is_slow
     }
 
-    /// How long the disk must be fast before it counts as such.
+    /// Time for which a slow disk must stay fast before it counts as recovered.
     fn fast_time_ms(&self) -> u64 {
         let relapses = self.slow_at_ms.len().saturating_sub(1).min(16);
         (FAST_TIME_MS_MIN << relapses).min(FAST_TIME_MS_MAX)

@@ -43,7 +43,7 @@ impl Now {
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct ReplicaBoot {
     pub shard: ShardId,
-    /// This node's replica of it.
+    /// ID of the local replica of the shard.
     pub replica_id: ReplicaId,
     /// The replica table: every replica ID of the shard and its node.
     pub replicas: Vec<Replica>,
@@ -184,7 +184,7 @@ pub enum Input {
     /// Log entries that a [`FetchLog`] requested.
     Fetched {
         shard: ShardId,
-        /// The request's low index.
+        /// First log index that the fetch requested.
         low: u64,
         /// Consecutive entries from `low`.
         entries: Vec<LogEntry>,
@@ -232,7 +232,7 @@ pub enum Input {
         /// The manifest; the snapshot's files are durable.
         manifest: Option<Box<SnapshotManifest>>,
     },
-    /// The receiver of a snapshot requested a part of it, or asked to wait: it is alive.
+    /// The receiver of a snapshot is alive: it requested a chunk or signaled the sender to wait.
     SnapshotProgress {
         shard: ShardId,
         id: SnapshotId,
@@ -265,7 +265,7 @@ pub enum Input {
     /// Log entries that a [`FetchLog`] requested can no longer be read.
     LogUnreadable {
         shard: ShardId,
-        /// The request's low index.
+        /// First log index that the fetch requested.
         low: u64,
     },
     /// A [`FetchSnapshot`] finished.
@@ -275,18 +275,18 @@ pub enum Input {
         /// True if all files are durable locally and verified.
         verified: bool,
     },
-    /// Only time has passed.
+    /// No event; only the clock has advanced.
     Tick,
 }
 
 /// Create a snapshot of the shard from one consistent view, for a replica that needs entries older than the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CreateSnapshot {
-    /// The shard.
+    /// Shard to create a snapshot of.
     pub shard: ShardId,
     /// The receiving replica.
     pub to: Replica,
-    /// This node's replica.
+    /// Local replica that sends the snapshot.
     pub from: Replica,
 }
 
@@ -297,15 +297,15 @@ pub struct FetchSnapshot {
     pub manifest: Box<SnapshotManifest>,
 }
 
-/// Replace the shard's state with a verified snapshot, and write the hard state and the log's new start. Answered by
-/// [`Input::Persisted`]; until then the shard pauses (I3).
+/// Replace the shard's state with a verified snapshot, and write the hard state and the log's new start. Acknowledged
+/// by [`Input::Persisted`]; until then the shard pauses (I3).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InstallSnapshot {
     /// The snapshot to install. The log starts after `manifest.row`'s applied index and term.
     pub manifest: Box<SnapshotManifest>,
-    /// The Ready's number.
+    /// Sequence number of the Raft `Ready` that installs the snapshot.
     pub ready: u64,
-    /// This node's replica.
+    /// ID of the local replica.
     pub replica_id: ReplicaId,
     /// The new hard state.
     pub hard_state: HardState,
@@ -340,11 +340,11 @@ pub struct TruncateLog {
 /// The members of a shard after an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MembershipUpdate {
-    /// The entry.
+    /// Log index of the entry that changes the membership.
     pub index: u64,
-    /// Voters and learners from there on.
+    /// Voters and learners after the entry.
     pub conf_state: ConfState,
-    /// The replica table from there on.
+    /// Replica table after the entry.
     pub replicas: Vec<Replica>,
 }
 
@@ -352,7 +352,7 @@ pub struct MembershipUpdate {
 /// the entries of its own Ready).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Persist {
-    /// The shard.
+    /// Shard whose Raft state is persisted.
     pub shard: ShardId,
     /// The Ready's number, to be returned in [`Input::Persisted`].
     pub ready: u64,
@@ -369,7 +369,7 @@ pub struct Persist {
 /// Committed entries of a shard, in order and without a gap after the previous ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommittedEntries {
-    /// The shard.
+    /// Shard that committed the entries.
     pub shard: ShardId,
     /// The entries. Empty data is a new leader's first entry and changes nothing.
     pub entries: Vec<LogEntry>,
@@ -380,11 +380,11 @@ pub struct CommittedEntries {
 /// Entries that the core needs from disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FetchLog {
-    /// The shard.
+    /// Shard whose log is read.
     pub shard: ShardId,
-    /// First index.
+    /// First log index to read.
     pub low: u64,
-    /// One past the last index.
+    /// One past the last log index to read.
     pub high: u64,
     /// Bytes after which to stop; at least one entry is returned.
     pub max_bytes: u64,
@@ -433,7 +433,7 @@ pub struct ProposedCommand {
 /// Response to a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadAnswer {
-    /// The request.
+    /// Token that identifies the read request.
     pub token: Token,
     /// The applied index, which is at or above the read index, or the rejection.
     pub result: Result<u64, Refusal>,
@@ -447,20 +447,20 @@ pub enum Role {
     Follower,
     /// Requests votes or pre-votes.
     Candidate,
-    /// Leads.
+    /// Leads the shard.
     Leader,
 }
 
 /// A leader's view of one member's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemberProgress {
-    /// The member.
+    /// Replica whose progress is reported.
     pub replica: Replica,
-    /// Last index known to be durable there.
+    /// Last log index known to be durable on the member.
     pub matched: u64,
     /// The member responded within the last election timeout.
     pub is_active: bool,
-    /// Index of the snapshot that is being sent to it; 0 for none.
+    /// Index of the snapshot being sent to the member; 0 for none.
     pub snapshot_index: u64,
 }
 
@@ -481,7 +481,7 @@ pub enum SnapshotPhase {
 #[allow(missing_docs, reason = "fields are named after what they hold")]
 pub struct ReplicaStatus {
     pub shard: ShardId,
-    /// This node's replica.
+    /// ID of the local replica.
     pub replica_id: ReplicaId,
     pub role: Role,
     pub term: u64,

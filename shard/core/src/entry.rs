@@ -47,11 +47,11 @@ pub const COMMANDS_PER_ENTRY_MAX: u32 = 4096;
 pub struct LogEntry {
     /// The entry's log index.
     pub index: u64,
-    /// The term it was proposed in.
+    /// Raft term in which the entry was proposed.
     pub term: u64,
     /// Whether the entry carries commands or a configuration change.
     pub kind: EntryKind,
-    /// The data; empty for a new leader's first entry.
+    /// Entry payload; empty for a new leader's first entry.
     pub data: Vec<u8>,
     /// The checksum that its leader computed over its data and position; `None` if the leader's build had no checksums.
     pub checksum: Option<u32>,
@@ -95,7 +95,7 @@ pub fn entry_checksum(shard: ShardId, index: u64, term: u64, kind: EntryKind, da
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// Commands.
+    /// An entry that carries commands.
     Normal = 0,
     /// A configuration change in the V1 format of raft-rs; never proposed.
     ConfChange = 1,
@@ -120,9 +120,9 @@ impl EntryKind {
 pub struct Command<'a> {
     /// The command's kind; unknown kinds are kept as numbers until apply rejects them.
     pub kind: u8,
-    /// The vault it changes.
+    /// Vault that the command changes.
     pub vault: VaultRef,
-    /// The owner epoch under which it was proposed.
+    /// Owner epoch under which the command was proposed.
     pub owner_epoch: OwnerEpoch,
     /// The encoded body.
     pub body: &'a [u8],
@@ -228,11 +228,11 @@ impl EntryBuilder {
 pub struct EntryData<'a> {
     /// The feature level whose rules apply to the commands.
     pub feature_level: u16,
-    /// The leader that proposed it.
+    /// Leader that proposed the entry.
     pub proposer: ReplicaId,
-    /// When it was proposed, Unix nanoseconds.
+    /// Time at which the entry was proposed, in Unix nanoseconds.
     pub time_ns: u64,
-    /// A majority of clocks agreed on that time.
+    /// True if a majority of clocks agreed on the entry's time.
     pub is_time_agreed: bool,
     /// The leader had measured too few clocks to rule out that this time is far ahead.
     pub is_time_guess: bool,

@@ -28,7 +28,7 @@ pub const BODIES_QUICK: u64 = 1_000;
 /// Rows between two checks for cancellation.
 const ROWS_PER_CHECK: usize = 64;
 
-/// The kind of an issue.
+/// Category of an inconsistency found by an integrity check.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum IssueKind {
     /// A row cannot be read or decoded.
@@ -54,7 +54,7 @@ pub enum IssueKind {
 }
 
 impl IssueKind {
-    /// A stable short name.
+    /// Returns a stable short name for the issue kind.
     pub fn name(self) -> &'static str {
         match self {
             IssueKind::Unreadable => "unreadable",
@@ -71,18 +71,18 @@ impl IssueKind {
     }
 }
 
-/// One finding.
+/// An inconsistency found by an integrity check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Issue {
     /// The block; the tip if the issue does not concern a single block.
     pub height: u64,
-    /// The kind.
+    /// Category of the issue.
     pub kind: IssueKind,
     /// A description for operators.
     pub detail: String,
 }
 
-/// The result of a check.
+/// Result of a vault's integrity check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The vault's row as it was checked.

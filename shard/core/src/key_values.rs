@@ -26,9 +26,9 @@ fn key_value_lengths(header: &[u8; KEY_VALUE_HEADER_LEN]) -> Option<(usize, usiz
 /// The position of a record in a buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyValueOffsets {
-    /// Offset of its key.
+    /// Offset of the record's key.
     pub key_at: usize,
-    /// Offset of its value, where the key ends.
+    /// Offset of the record's value, where the key ends.
     pub value_at: usize,
     /// Offset of the next record.
     pub end: usize,

@@ -11,7 +11,7 @@ const TRANSFER_BACKOFF_MAX_MS: u64 = 30_000;
 /// Backoff state of a node's attempts to transfer its leadership.
 #[derive(Debug, Default)]
 pub struct LeadershipTransfers {
-    /// `None` while the node may lead.
+    /// Next transfer attempt; `None` while the node is eligible for leadership.
     next: Option<Attempt>,
 }
 

@@ -70,7 +70,8 @@ impl PublishedLease {
         Some(LeaseRead { term, index: commit, is_applied: applied >= commit, must_renew })
     }
 
-    /// True if a read may be answered. `now_ms` must have been taken after the read chose its height.
+    /// True if the lease confirms the read, so it may be served. `now_ms` must have been taken after the read chose its
+    /// height.
     pub fn confirms(&self, read: LeaseRead, now_ms: u64) -> bool {
         self.valid_at(now_ms).is_some_and(|lease| lease.term == read.term)
     }

@@ -45,9 +45,9 @@ impl Ping {
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// Ticks since its last message.
+    /// Ticks since the peer's last message.
     silent_ticks: usize,
-    /// From its last ping.
+    /// Boot counter in the peer's last ping.
     boot_counter: Option<u64>,
     /// The local quiesced replicas that rely on the peer's pings.
     dependents: BTreeSet<ShardId>,
@@ -62,10 +62,10 @@ struct Peer {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     peers: BTreeMap<NodeId, Peer>,
-    /// Nodes whose last message said that they are catching up.
+    /// Nodes whose last message reported that they are catching up.
     lagging: BTreeSet<NodeId>,
     timeout_ticks: usize,
-    /// Ticks since the start.
+    /// Ticks since this node started.
     ticks: u64,
     ticks_since_ping: usize,
 }

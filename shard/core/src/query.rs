@@ -46,24 +46,24 @@ pub struct Entity {
     pub key: String,
     /// The entity's value.
     pub value: Vec<u8>,
-    /// Height of the block that last changed it.
+    /// Height of the block that last changed the entity.
     pub version: u64,
-    /// Height of the block in which it last became present.
+    /// Height of the block in which the entity last became present.
     pub created_height: u64,
-    /// Unix seconds after which it counts as absent; 0 = never.
+    /// Unix seconds after which the entity counts as absent; 0 = never.
     pub expires_at: u64,
 }
 
-/// A relationship.
+/// A stored relationship tuple: resource, relation and subject.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Relationship {
     /// The object that access is granted to.
     pub resource: String,
     /// The kind of access.
     pub relation: String,
-    /// Who is granted access.
+    /// Subject that is granted access.
     pub subject: String,
-    /// Height of the block that created it.
+    /// Height of the block that created the relationship.
     pub created_height: u64,
 }
 

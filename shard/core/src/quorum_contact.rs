@@ -102,10 +102,10 @@ pub enum ContactState {
     Lost,
 }
 
-/// Follows quorum contact for one consumer, such as a watch.
+/// Tracks quorum contact for one consumer, such as a watch.
 ///
-/// Old contact alone is not lost contact: nobody may have probed, because the process was paused or the consumer was
-/// blocked. The grace period therefore starts when the consumer notices.
+/// Stale contact alone is not lost contact: no probe may have been sent, because the process was paused or the consumer
+/// was blocked. The grace period therefore starts when the consumer notices.
 #[derive(Clone, Copy, Debug)]
 pub struct ContactMonitor {
     limits: ContactLimits,

@@ -20,11 +20,11 @@ use crate::rows::{ShardRow, VaultRow, VaultStatus};
 /// The parameters of a replica's recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuorumRecovery {
-    /// The shard.
+    /// Shard to recover.
     pub shard: ShardId,
     /// The surviving replica.
     pub replica_id: ReplicaId,
-    /// The shard epoch in which it is the only replica.
+    /// Shard epoch in which the surviving replica is the only member.
     pub epoch: u64,
     /// The new log epoch of the shard's vaults.
     pub log_epoch: u64,

@@ -7,7 +7,7 @@ use ledger_types::{NodeId, ReplicaId};
 pub struct HardState {
     /// The latest term seen.
     pub term: u64,
-    /// The candidate voted for in that term, 0 for none.
+    /// Candidate voted for in the current term; 0 for none.
     pub vote: u64,
     /// The highest index known to be committed.
     pub commit: u64,
@@ -18,7 +18,7 @@ pub struct HardState {
 pub struct ConfState {
     /// Voters of the (incoming) configuration.
     pub voters: Vec<u64>,
-    /// Learners.
+    /// IDs of the non-voting replicas (learners).
     pub learners: Vec<u64>,
     /// Voters of the outgoing configuration while the configuration is joint.
     pub voters_outgoing: Vec<u64>,

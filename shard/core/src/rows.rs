@@ -50,13 +50,13 @@ pub enum Family {
     Raft = 1,
     /// Vault rows, shard rows and ownership tables.
     Vaults = 2,
-    /// State key -> record and value.
+    /// Current record and value of each state key.
     Latest = 3,
     /// Superseded records.
     History = 4,
     /// State tree pages.
     Tree = 5,
-    /// Headers, bodies, block-log nodes.
+    /// Block headers, block bodies and block log nodes.
     Blocks = 6,
     /// Idempotency and sequence rows.
     Sessions = 7,

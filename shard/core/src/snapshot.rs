@@ -62,13 +62,13 @@ impl fmt::Debug for SnapshotId {
 /// One file of a snapshot: rows of one column family, in key order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotFile {
-    /// The column family of its rows.
+    /// Column family of the file's rows.
     pub family: Family,
-    /// How many rows it has.
+    /// Number of rows in the file.
     pub rows: u64,
-    /// Its length in bytes.
+    /// Length of the file in bytes.
     pub bytes: u64,
-    /// SHA-256 of its bytes.
+    /// SHA-256 of the file's contents.
     pub digest: Digest,
 }
 
@@ -79,7 +79,7 @@ pub struct SnapshotManifest {
     pub id: SnapshotId,
     pub cluster: ClusterId,
     pub shard: ShardId,
-    /// The replica that created it and has its files.
+    /// Replica that created the snapshot and holds its files.
     pub sender: Replica,
     /// The shard's row at the snapshot: applied index and term, configuration, replica table.
     pub row: ShardRow,
@@ -88,7 +88,7 @@ pub struct SnapshotManifest {
 }
 
 impl SnapshotManifest {
-    /// Bytes of all files.
+    /// Returns the total size of the snapshot's files in bytes.
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }

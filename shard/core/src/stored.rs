@@ -100,7 +100,7 @@ pub(crate) fn superseded_by(body: &[u8]) -> Result<Vec<(StateKey, u32)>, ReadFau
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Effect {
     None,
-    /// It removed an expired row, or found none.
+    /// The operation removed an expired row, or found none.
     Unknown,
     Change,
 }

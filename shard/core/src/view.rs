@@ -70,7 +70,7 @@ pub(crate) fn try_scan(
 /// A row to write: put if it has a value, delete otherwise.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RowWrite {
-    /// The column family.
+    /// Column family of the row.
     pub family: Family,
     /// The row's key.
     pub key: Vec<u8>,

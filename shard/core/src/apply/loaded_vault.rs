@@ -26,7 +26,7 @@ const PROVED_TIP_BYTES: usize = 1024;
 pub(crate) struct LoadedVault {
     /// The vault's row as of the last block.
     pub row: VaultRow,
-    /// The block log's right edge.
+    /// Right edge of the block log's Merkle tree.
     pub frontier: Frontier,
     pub tree: StateTree,
     /// Time of the block at the session floor, if it is loaded.

@@ -26,7 +26,7 @@ pub enum FailedCondition {
 pub struct ConditionFailure {
     /// The operation's index in the transaction, from 0.
     pub operation: u32,
-    /// The condition.
+    /// Kind of condition that failed.
     pub failed: FailedCondition,
     /// The entity's key.
     pub key: String,
@@ -44,7 +44,7 @@ pub(crate) struct Moment {
     pub tx_index: u32,
     /// The block's time in whole Unix seconds, which decides what has expired.
     pub now_s: u64,
-    /// Deleting an expired entity is reported as such.
+    /// Whether the outcome of a delete reports that the entity had expired.
     pub reports_expired: bool,
 }
 

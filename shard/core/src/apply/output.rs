@@ -39,26 +39,26 @@ pub enum ApplyFault {
 /// A result and the command it belongs to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommandReply {
-    /// The shard.
+    /// Shard whose log contains the command.
     pub shard: ShardId,
-    /// The entry.
+    /// Log index of the entry that contains the command.
     pub index: u64,
     /// The command's index within the entry.
     pub position: u32,
-    /// The result.
+    /// Result of applying the command.
     pub result: CommandResult,
 }
 
 /// A sealed block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewBlock {
-    /// The vault.
+    /// Vault that the block belongs to.
     pub vault: VaultRef,
     /// Height; 0 for a new vault.
     pub height: u64,
     /// The block's hash.
     pub block_hash: Digest,
-    /// Root of the state tree after it.
+    /// Root of the state tree after the block.
     pub state_root: Digest,
     /// Block time, Unix nanoseconds.
     pub timestamp_ns: u64,
@@ -70,15 +70,15 @@ pub struct NewBlock {
 /// block log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordedCheckpoint {
-    /// The vault.
+    /// Vault whose block log the checkpoint covers.
     pub vault: VaultRef,
-    /// Blocks in the log.
+    /// Number of blocks that the checkpoint covers.
     pub size: u64,
     /// The root in the signed checkpoint.
     pub root: Digest,
 }
 
-/// The output of a batch.
+/// Row writes, results and blocks produced by applying a batch of entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ApplyOutput {
     /// Vaults whose rows in [`crate::rows::VAULT_FAMILIES`] are all deleted in the same write batch, before `rows`.
@@ -87,7 +87,7 @@ pub struct ApplyOutput {
     pub rows: Vec<RowWrite>,
     /// Results, by shard, entry and position.
     pub replies: Vec<CommandReply>,
-    /// Blocks, in order for each vault.
+    /// Newly sealed blocks, in order for each vault.
     pub blocks: Vec<NewBlock>,
     /// Signed checkpoints that were recorded.
     pub checkpoints: Vec<RecordedCheckpoint>,

@@ -18,7 +18,7 @@ const RETENTION_BLOCKS_MIN: u64 = 60;
 /// Retention limits for a vault's idempotency keys. Must be equal on all replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SessionLimits {
-    /// Time after which a key expires.
+    /// Time after which an idempotency key expires.
     pub retention_ns: u64,
     /// Number of rows above which the oldest are evicted.
     pub rows_max: u64,
@@ -40,7 +40,7 @@ impl SessionLimits {
     }
 }
 
-/// Evicts the keys of old blocks after a block was sealed.
+/// Evicts the idempotency keys of old blocks after a block was sealed.
 pub(super) fn evict_keys(
     batch: &mut VaultBatch,
     limits: SessionLimits,
@@ -129,7 +129,7 @@ fn raise_session_floor(
     Ok(())
 }
 
-/// The time of the block at the floor.
+/// Returns the time of the oldest block whose idempotency keys are kept (the session floor).
 fn floor_time_ns(batch: &mut VaultBatch, view: &dyn StateView) -> Result<u64, ReadFault> {
     let state = batch.state_mut();
     if let Some(time_ns) = state.session_floor_time_ns {

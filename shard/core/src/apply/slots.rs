@@ -30,9 +30,9 @@ pub(crate) fn state_keys(operation: &Operation) -> (StateKey, Option<StateKey>) 
 /// The slots that an operation reads and writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Target {
-    /// The entity, or the relationship under its resource.
+    /// Slot of the entity, or of the relationship indexed by resource.
     pub slot: u32,
-    /// The relationship under its subject.
+    /// Slot of the relationship indexed by subject.
     pub twin: Option<u32>,
 }
 
@@ -41,9 +41,9 @@ pub(crate) struct Target {
 pub(crate) struct LiveRow {
     /// The block in which the key last became present.
     pub created_height: u64,
-    /// The block that last changed it.
+    /// Height of the block that last changed the key.
     pub modified_height: u64,
-    /// Unix seconds after which it counts as absent; 0 = never.
+    /// Unix seconds after which the key counts as absent; 0 = never.
     pub expires_at: u64,
     /// Record and value; the record is filled in when the block that changed it is sealed.
     row: Vec<u8>,
@@ -123,7 +123,7 @@ pub(crate) struct KeyChange {
     slot: u32,
     /// The record before the block.
     pub before: Option<[u8; RECORD_LEN]>,
-    /// Hash of the record after it.
+    /// Hash of the key's record after the block.
     pub after: Option<Digest>,
     tx_index: u32,
 }

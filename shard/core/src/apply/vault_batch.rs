@@ -25,7 +25,7 @@ use crate::view::{RowWrite, StateView};
 #[derive(Debug)]
 struct BatchBlock {
     header: [u8; HEADER_LEN],
-    /// `None` for genesis.
+    /// Encoded block body; `None` for genesis.
     body: Option<Vec<u8>>,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct VaultBatch {
     state: Option<Box<LoadedVault>>,
     looked_up: bool,
     changed: bool,
-    /// State keys.
+    /// Buffered state keys that the batch touches.
     pub slots: Slots,
     pub sessions: Sessions,
     /// Idempotency-key rows that the current block adds.

@@ -45,7 +45,7 @@ impl VaultCache {
         VaultCache { vaults, by_use, clock: 0, bytes: 0, bytes_max }
     }
 
-    /// Bytes held.
+    /// Memory used by the cache, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes
     }

@@ -27,7 +27,7 @@ pub struct LoadedReplica {
 pub struct LogStart {
     /// The hard state, unchanged.
     pub hard_state: HardState,
-    /// The new bounds.
+    /// Log bounds after the truncation.
     pub local: LocalState,
     /// The read error that made the truncation necessary.
     pub reason: ShardRowsError,
@@ -81,7 +81,7 @@ pub fn is_without_state(record: &ReplicaBoot) -> bool {
 /// all rows of its log.
 #[derive(Clone, Copy, Debug)]
 pub struct LostLog {
-    /// The shard.
+    /// Shard that the replica belongs to.
     pub shard: ShardId,
     /// In a term later than any in which the replica voted or acknowledged an entry, with a vote for itself.
     pub hard_state: HardState,

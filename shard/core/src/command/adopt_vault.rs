@@ -37,7 +37,7 @@ pub struct ReleasedTip {
     pub block_hash: Digest,
 }
 
-/// The command's body.
+/// Command that makes a shard the owner of a released vault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AdoptVault {
     /// The tip that another shard released. `None` if the shard keeps its own vault in a new epoch, released or not.

@@ -22,12 +22,12 @@ use crate::rows::VaultStatus;
 
 const VERSION: u8 = 1;
 
-/// The command's body.
+/// Command that completes the restore of a vault.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FinishRestore {
     /// Height of the last restored block.
     pub height: u64,
-    /// Hash of that block.
+    /// Hash of the last restored block.
     pub block_hash: Digest,
     /// Hash of the text of the last known checkpoint of the earlier log, or zero.
     pub checkpoint_hash: Digest,

@@ -24,7 +24,7 @@ const VERSION_RETAINED: u8 = 2;
 /// Version of the body with a later log epoch.
 const VERSION_LATER: u8 = 3;
 
-/// The command's body.
+/// Command that creates a vault's genesis block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct InitVault {
     /// How many of the vault's newest blocks stay readable; 0 keeps them all.

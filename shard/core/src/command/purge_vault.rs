@@ -13,7 +13,7 @@ use crate::apply::output::ApplyFault;
 use crate::apply::vault_batch::VaultBatch;
 use crate::rows::VaultStatus;
 
-/// The command's body.
+/// Command that removes the data of a deleted vault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PurgeVault;
 
@@ -120,12 +120,12 @@ mod tests {
         assert_eq!(row, VaultRow { applied_index: machine.last_index, ..ended.purged() });
         let of = |row: &VaultRow| (row.height, row.block_hash, row.log_root, row.deleted_at_ns);
         assert_eq!(of(&row), of(&ended), "the final tip is preserved");
-        // Only its row is left.
+        // Only the vault's own row is left.
         assert_eq!(query::vault_row(&machine.rows, vault()), Err(QueryError::UnknownVault));
         assert_eq!(prove(&mut machine, vault()), Err(QueryError::UnknownVault));
         machine.restart();
         assert_eq!(prove(&mut machine, vault()), Err(QueryError::UnknownVault));
-        // Its neighbor is unchanged.
+        // The other vault is unchanged.
         assert_eq!(rows_of(&machine, OTHER), other);
         assert!(prove(&mut machine, OTHER).is_ok());
         machine.check(OTHER);

@@ -22,7 +22,7 @@ pub use super::result::CheckpointRejection;
 
 const VERSION: u8 = 1;
 
-/// The command's body.
+/// Command that records a signed checkpoint of a vault's block log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecordCheckpoint {
     /// A signed checkpoint of the vault's log, in the format of a C2SP signed note.

@@ -16,7 +16,7 @@ use crate::apply::vault_batch::VaultBatch;
 use crate::entry::ELASTIC_LEVEL;
 use crate::rows::{OwnedRow, OwnedState};
 
-/// The command's body.
+/// Command that releases a vault for an ownership transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReleaseVault;
 

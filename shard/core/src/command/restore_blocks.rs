@@ -26,7 +26,7 @@ use crate::rows::{ClientRow, SessionsRow, VaultStatus, owned_row_key};
 
 const VERSION: u8 = 1;
 
-/// The command's body.
+/// Command that appends saved blocks to a vault that is being restored.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RestoreBlocks {
     /// The vault's new log epoch, which is part of its log origin.

@@ -105,9 +105,9 @@ pub enum WriteResult {
     ConditionFailed(ConditionFailure),
     /// The idempotency key was already used with a different payload.
     IdempotencyKeyReused {
-        /// The transaction that used it.
+        /// Transaction that first used the idempotency key.
         tx_id: TxId,
-        /// Height of that transaction's block.
+        /// Height of the block in which the idempotency key was first used.
         height: u64,
         sequence: u64,
     },
@@ -125,7 +125,7 @@ pub enum WriteResult {
     SequenceExhausted,
     /// The client previously used the other deduplication mode and cannot switch.
     ContractMixed {
-        /// The mode that the client used first.
+        /// Deduplication mode that the client used first.
         contract: DedupMode,
         /// The client's last committed sequence.
         last: u64,
@@ -135,7 +135,7 @@ pub enum WriteResult {
 /// Where a write was committed, and the outcomes of its operations.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommittedWrite {
-    /// The transaction; on a retry, the first attempt's.
+    /// ID of the committed transaction; on a retry, that of the first attempt.
     pub tx_id: TxId,
     /// Height of the transaction's block.
     pub height: u64,
@@ -145,7 +145,7 @@ pub struct CommittedWrite {
     pub sequence: u64,
     /// One outcome for each operation.
     pub outcomes: Vec<Outcome>,
-    /// True if an earlier attempt committed it.
+    /// True if an earlier attempt committed the write.
     pub repeated: bool,
 }
 

@@ -13,7 +13,7 @@ use crate::apply::output::ApplyFault;
 use crate::apply::vault_batch::VaultBatch;
 use crate::rows::VaultStatus;
 
-/// The command's body.
+/// Command that seals a deleted vault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SealVault;
 

@@ -13,7 +13,7 @@ use crate::apply::output::ApplyFault;
 use crate::apply::vault_batch::VaultBatch;
 use crate::entry::ELASTIC_LEVEL;
 
-/// The command's body.
+/// Command that changes a vault's block retention.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SetRetention {
     /// How many of the vault's newest blocks stay readable; 0 keeps them all.

@@ -35,7 +35,7 @@ pub struct WriteCommand {
     pub client: String,
     /// How a retry is recognized.
     pub dedup: Dedup,
-    /// The user on whose behalf it is made, for audit; may be empty.
+    /// User on whose behalf the write is made, for auditing; may be empty.
     pub actor: String,
     /// The operations, in order; at least one.
     pub operations: Vec<Operation>,

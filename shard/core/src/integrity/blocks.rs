@@ -24,7 +24,7 @@ struct BlockRows<'a> {
     levels: Vec<RowCursor<'a>>,
 }
 
-/// The blocks so far: what the next one must continue.
+/// State of the chain checked so far, which the next block must extend.
 struct Chain {
     log: Frontier,
     last_hash: Digest,
@@ -134,8 +134,8 @@ impl<'a> Check<'a> {
         Ok(())
     }
 
-    /// Checks that a signed checkpoint over the log so far has its root. Signatures are not checked: the root is the same
-    /// whoever signed it.
+    /// Checks that a signed checkpoint has the root of the block log so far. Signatures are not checked, because the
+    /// root does not depend on the signer.
     fn checkpoint(&mut self, log: &Frontier, kept: &mut RowCursor<'_>) -> Result<(), Halt> {
         let (size, height) = (log.size(), self.height);
         let Some(value) = kept.value_of(&checkpoint_key(self.vault, size))? else { return Ok(()) };

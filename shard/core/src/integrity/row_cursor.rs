@@ -42,7 +42,7 @@ impl<'a> RowCursor<'a> {
         Ok(self.rows.pop_front())
     }
 
-    /// The value of the row with this key, which must be above those asked for before. Skips the rows before it.
+    /// Returns the value of the row with this key, skipping earlier rows. Keys must be requested in ascending order.
     pub(super) fn value_of(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadFault> {
         loop {
             self.fill()?;

@@ -18,9 +18,9 @@ use crate::view::Family;
 
 /// Memory for the loaded part of a state tree, in bytes.
 const TREE_BYTES: usize = 8 << 20;
-/// Keys that are looked up at once.
+/// Maximum number of keys per lookup.
 const KEYS_AT_ONCE: usize = 1_024;
-/// Bytes of their values; the last one may exceed them.
+/// Maximum bytes of values per lookup; the last value may exceed the limit.
 const VALUE_BYTES_AT_ONCE: usize = 1 << 20;
 
 /// Rows of each kind in the tree family.

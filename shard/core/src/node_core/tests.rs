@@ -867,7 +867,7 @@ fn leadership_transfer_to_replica_not_yet_known_corrupt_is_aborted() {
         cluster.tick(1);
     }
     let leader = cluster.leader(0).expect("it got the lead");
-    // No heartbeat has been answered yet.
+    // No heartbeat has been acknowledged yet.
     cluster.transfer(leader, 0, damaged);
     cluster.deliver();
     assert_eq!(cluster.leader(0), Some(leader));

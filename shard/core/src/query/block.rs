@@ -15,7 +15,7 @@ use ledger_proof::ReadFault;
 /// A block with its transactions, decoded and in canonical bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredBlock {
-    /// The header.
+    /// Decoded block header.
     pub header: BlockHeader,
     /// The header's canonical encoding.
     pub header_bytes: [u8; HEADER_LEN],

@@ -15,9 +15,9 @@ use crate::view::StateView;
 /// Parameters of a content read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ContentQuery {
-    /// The vault.
+    /// Vault to read.
     pub vault: VaultRef,
-    /// The height of all pages.
+    /// Block height at which all pages are read.
     pub height: u64,
     /// The Unix second at which expiry is checked. Expired entities are left out.
     pub time_s: u64,
@@ -28,18 +28,18 @@ pub struct ContentQuery {
 /// Where the next page begins: after this key, or at the first item of its kind.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ContentCursor {
-    /// Among the entities.
+    /// A position in the list of entities.
     Entities(Option<Vec<u8>>),
-    /// Among the relationships.
+    /// A position in the list of relationships.
     Relationships(Option<Vec<u8>>),
 }
 
 /// The items of a page, ordered by state key. A page has items of one kind, and may be empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ContentPage {
-    /// Entities.
+    /// A page of entities.
     Entities(Vec<Entity>),
-    /// Relationships.
+    /// A page of relationships.
     Relationships(Vec<Relationship>),
 }
 

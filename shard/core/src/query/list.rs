@@ -45,10 +45,10 @@ pub struct PageLimits<'a> {
     pub rows_max: usize,
 }
 
-/// A list of entities.
+/// Parameters of a query that lists entities.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EntityQuery<'a> {
-    /// The vault.
+    /// Vault whose entities are listed.
     pub vault: VaultRef,
     /// Prefix of the keys; may be empty.
     pub prefix: &'a str,
@@ -63,13 +63,13 @@ pub struct EntityQuery<'a> {
 /// A list of relationships; a field that is `None` matches anything.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RelationshipQuery<'a> {
-    /// The vault.
+    /// Vault whose relationships are listed.
     pub vault: VaultRef,
     /// The object that access is granted to.
     pub resource: Option<&'a str>,
     /// The kind of access.
     pub relation: Option<&'a str>,
-    /// Who is granted access.
+    /// Subject that is granted access.
     pub subject: Option<&'a str>,
     /// The height of the list; `None` for the tip. Later pages name the first page's height.
     pub at_height: Option<u64>,
@@ -217,7 +217,7 @@ type Visitor<'a> =
 pub(super) struct List<'a> {
     view: &'a dyn StateView,
     vault: VaultRef,
-    /// May be empty, for all keys.
+    /// Key prefix; empty for all keys.
     prefix: &'a [u8],
     height: u64,
     /// The height is the tip, so only current rows matter.
@@ -227,7 +227,7 @@ pub(super) struct List<'a> {
 }
 
 impl<'a> List<'a> {
-    /// A list at a height, without a limit on rows; `is_tip` says whether the height is the tip.
+    /// Creates a list at a height, without a row limit; `is_tip` is true if the height is the tip.
     pub(super) fn new(
         view: &'a dyn StateView,
         vault: VaultRef,
@@ -439,9 +439,9 @@ struct HistoryKeys {
 
 /// Where a history scan continues.
 enum HistoryStep {
-    /// At the next row.
+    /// Continue at the next row.
     Row,
-    /// At this key.
+    /// Seek to this key and continue.
     From(Vec<u8>),
     /// Stop: the maximum number of keys was read.
     Full,
@@ -456,10 +456,10 @@ const ROWS_PASSED_MAX: usize = 16;
 /// the resource and before the next one.
 const BEHIND_SEPARATOR: u8 = 0x01;
 
-/// A list of resources.
+/// Parameters of a query that lists resources.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ResourceQuery<'a> {
-    /// The vault.
+    /// Vault whose resources are listed.
     pub vault: VaultRef,
     /// The part of the resources before the first colon; contains no colon itself.
     pub resource_type: &'a str,

@@ -28,7 +28,7 @@ pub struct PastTree {
     vault: VaultRef,
     height: u64,
     keys_max: usize,
-    /// `None` after a read error, until the tree is reopened.
+    /// State tree; `None` after a read error, until the tree is reopened.
     tree: Option<StateTree>,
 }
 
@@ -47,12 +47,12 @@ impl PastTree {
         Ok(past)
     }
 
-    /// The vault.
+    /// Returns the vault that the tree belongs to.
     pub fn vault(&self) -> VaultRef {
         self.vault
     }
 
-    /// The height.
+    /// Returns the block height of the tree's state.
     pub fn height(&self) -> u64 {
         self.height
     }
@@ -225,7 +225,7 @@ impl PastTrees {
         PastTrees { trees, by_use, clock: 0, bytes: 0, bytes_max }
     }
 
-    /// Bytes held.
+    /// Memory used by the cache, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.bytes
     }

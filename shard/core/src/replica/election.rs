@@ -217,7 +217,7 @@ impl RaftReplica {
             _ => ConfDurability::Unknown,
         };
         if let Some(round) = self.round.take() {
-            // The read may never be answered under another leader; a new request is sent.
+            // The ReadIndex request may never complete under another leader, so a new one is sent.
             self.reads.extend(round.reads);
         }
         self.reported = view;

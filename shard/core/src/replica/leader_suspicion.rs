@@ -11,19 +11,19 @@ pub(super) struct LeaderSuspicion {
 }
 
 impl LeaderSuspicion {
-    /// An entry of this term's leader was rejected.
+    /// Records that an entry from this term's leader was rejected.
     pub(super) fn begin(&mut self, term: u64) {
         if self.since.is_none_or(|(suspected, _)| suspected != term) {
             self.since = Some((term, 0));
         }
     }
 
-    /// Entries of a leader were valid.
+    /// Clears the suspicion after valid entries from a leader.
     pub(super) fn end(&mut self) {
         self.since = None;
     }
 
-    /// True while ticks are counted.
+    /// True while a leader is under suspicion and ticks are counted.
     pub(super) fn is_active(&self) -> bool {
         self.since.is_some()
     }

@@ -44,12 +44,12 @@ struct UnknownLeader {
     leader: (u64, NodeId),
     /// Ticks since its first message, or since a member last named a leader.
     ticks: usize,
-    /// Ticks since its last message.
+    /// Ticks since the unknown leader's last message.
     silent_ticks: usize,
 }
 
 impl LeaderVerification {
-    /// True if a peer that claims to lead is accepted. Otherwise the members will be asked.
+    /// True if a peer that claims leadership is accepted. Otherwise the members will be queried.
     fn admits(&mut self, leader: (u64, NodeId), election_ticks: usize) -> bool {
         if self.known.get(&leader.0) == Some(&leader.1) {
             return true;
@@ -120,7 +120,7 @@ impl RaftReplica {
         self.leader_verification.admits(leader, self.config.election_ticks)
     }
 
-    /// Asks the members for their leader, if that is due.
+    /// Queries the members for their leader, if a query is due.
     pub(super) fn ask_members(&mut self, effects: &mut Effects) {
         if !std::mem::take(&mut self.leader_verification.is_query_due) {
             return;

@@ -17,10 +17,10 @@ struct Grant {
     expires_ms: u64,
 }
 
-/// A replica's lease and vote embargo.
+/// A replica's leader lease and its vote embargo, the period in which it must not vote.
 #[derive(Debug, Default)]
 pub(super) struct LeaseState {
-    /// Takes effect when a quorum confirms the outstanding round.
+    /// Pending lease, which takes effect when a quorum confirms the outstanding ReadIndex round.
     requested: Option<Grant>,
     granted: Option<Grant>,
     /// The last term in which this replica began a leadership transfer.
@@ -86,8 +86,9 @@ impl RaftReplica {
         self.lease.embargo_end_ms
     }
 
-    /// Continues an embargo that the replica may have been under before it started. One that is still in the first term
-    /// has never answered a leader, because it would have synced the leader's term first. So a new shard elects at once.
+    /// Continues a vote embargo that may have been in effect before the replica started. A replica still in the first
+    /// term has never responded to a leader, because it would have synced the leader's term first. A new shard
+    /// therefore elects a leader immediately.
     pub(crate) fn inherit_embargo(&mut self, end_ms: u64) {
         if self.raw.raft.term > ReplicaBoot::FIRST.1 {
             self.lease.embargo_end_ms = end_ms;

@@ -11,9 +11,9 @@ use crate::entry::{LogEntry, proposal_time_ns};
 /// Why entries are not available from the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Miss {
-    /// They are before the log's first entry.
+    /// The requested entries precede the log's first entry.
     Truncated,
-    /// They are after the log's last entry.
+    /// The requested entries follow the log's last entry.
     Beyond,
     /// They are on disk only; [`LogCache::take_wanted`] returns the range.
     OnDisk,

@@ -25,22 +25,22 @@ const ATTEMPTS_MAX: u32 = 30;
 /// How large the log may become while a member gets a snapshot and the entries after it, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LogSizeLimits {
-    /// Up to this size, writes are not throttled.
+    /// Log size up to which writes are not throttled.
     pub(super) free: u64,
     /// The log should not grow beyond this size.
     pub(super) full: u64,
 }
 
-/// The state of an offer.
+/// State of a snapshot offer from the leader to one member.
 #[derive(Debug)]
 pub(super) enum Offer {
     /// Raft needs a snapshot; its files will be requested at the end of the step.
     Wanted,
     /// The files are being created. Nothing above this index may be truncated meanwhile.
     Creating { floor: u64 },
-    /// The files exist and can be offered.
+    /// The snapshot files exist and can be offered.
     Ready(Files),
-    /// Raft has offered them to the member.
+    /// Raft has offered the snapshot to the member.
     Sent { files: Files, idle_ticks: u32 },
     /// The member has installed them, and now gets the entries written since from the log.
     Following { matched: u64, idle_ticks: u32, room: LogSizeLimits },
@@ -52,7 +52,7 @@ pub(super) struct Files {
     attempts: u32,
     /// Ticks since the receiver last made progress.
     still_ticks: u32,
-    /// Bytes that the receiver has.
+    /// Snapshot bytes transferred to the receiver so far.
     sent_bytes: u64,
     /// Size of the log when the files were created.
     log_bytes: u64,
@@ -90,13 +90,13 @@ impl Files {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Log {
     pub(super) bytes: u64,
-    /// Bytes by which it may grow for any snapshot, however small.
+    /// Bytes by which the log may grow for any snapshot, however small.
     pub(super) reserve: u64,
     /// A member with everything up to this index has caught up.
     pub(super) level_from: u64,
 }
 
-/// All offers of a shard, by the member's replica ID.
+/// All snapshot offers of a shard, by the member's replica ID.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     pub(super) offers: BTreeMap<u64, Offer>,

@@ -26,7 +26,7 @@ use crate::peers::Peers;
 
 const MARK: &[u8] = b"quiesce";
 
-/// The context of an offer, or of the response that accepts it.
+/// Heartbeat context of an offer to quiesce, or of the response that accepts the offer.
 #[derive(Clone, Copy)]
 struct Mark {
     boot_counter: u64,
@@ -63,7 +63,7 @@ pub(crate) enum WakePriority {
 pub(super) struct Quiescence {
     /// Leader: ticks since the last activity.
     idle_ticks: u32,
-    /// Leader: its heartbeats are offers.
+    /// Leader: true while heartbeats carry an offer to quiesce.
     is_offering: bool,
     /// Leader: numbers the offers, so that a delayed response accepts no later one.
     round: u64,
@@ -75,7 +75,7 @@ pub(super) struct Quiescence {
     is_wake_request_due: bool,
     /// The node's tick at which the replica's timers stopped; `None` while they are current.
     stopped_at: Option<u64>,
-    /// As of the end of the last step.
+    /// Whether the replica was quiesced at the end of the last step.
     is_quiesced: bool,
 }
 
@@ -144,7 +144,7 @@ impl RaftReplica {
         is_ready
     }
 
-    /// Marks a periodic heartbeat as an offer.
+    /// Marks a periodic heartbeat as an offer to quiesce.
     pub(super) fn mark_heartbeat(&self, heartbeat: &mut Message) {
         if self.quiescence.is_offering && heartbeat.context.is_empty() {
             let (boot_counter, round) = (self.config.boot_counter, self.quiescence.round);

@@ -291,7 +291,7 @@ impl RaftReplica {
         }
     }
 
-    /// The leader offers a new state.
+    /// Handles a repair snapshot offered by the leader.
     pub(super) fn repair_offered(&mut self, message: Message, effects: &mut Effects) {
         let Some(damage) = self.damage.filter(|_| self.incoming.is_none()) else { return };
         let Some(manifest) = self.checked_manifest(&message) else { return };

@@ -32,11 +32,11 @@ pub(super) struct IncomingSnapshot {
 pub(super) enum Phase {
     /// Files are being fetched and verified.
     Fetching,
-    /// Verified; waits until nothing of the shard is in progress.
+    /// The files are verified; installation waits until the shard has no work in progress.
     Verified,
-    /// Being installed by this Ready.
+    /// The snapshot is being installed by this Raft `Ready`.
     Installing { ready: u64 },
-    /// Replacing a corrupt state; the log is kept.
+    /// The snapshot is replacing a corrupt state; the log is kept.
     Repairing,
 }
 
@@ -131,7 +131,7 @@ impl RaftReplica {
         let in_table = row.replicas.iter().any(|one| one.replica_id == self.replica_id);
         let is_same = manifest.shard == self.shard
             && manifest.sender.replica_id.0 == message.from
-            // Its files are fetched from there.
+            // The snapshot's files are fetched from the sender's node.
             && Some(manifest.sender.node) == self.node_of(message.from)
             && (row.applied_index, row.applied_term) == (metadata.index, metadata.term)
             && from_raft_conf_state(metadata.get_conf_state(), conf.epoch) == *conf;

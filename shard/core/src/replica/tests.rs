@@ -277,7 +277,7 @@ fn replica_that_lost_entries_votes_only_after_entry_of_later_term() {
             // Also while a leader is active.
             message.context = b"CampaignTransfer".to_vec();
         });
-        // Reported once it is durable.
+        // A vote is reported only once it is durable, so read it from the hard state.
         let hard_states = effects.persist.iter().filter_map(|one| one.hard_state);
         hard_states.map(|state| state.vote).max().unwrap_or(0)
     };

@@ -49,7 +49,7 @@ impl Throttle {
         }
     }
 
-    /// An entry of this size was appended.
+    /// Charges an appended entry against the budget.
     pub(super) fn spend(&mut self, entry_bytes: usize) {
         if let Throttle::Limited { bytes } = self {
             *bytes -= entry_bytes as i64;
@@ -58,7 +58,7 @@ impl Throttle {
 }
 
 impl RaftReplica {
-    /// One tick of the throttling.
+    /// Advances the write throttle by one tick.
     pub(super) fn tick_throttle(&mut self) {
         let store = self.raw.store();
         let offers = store.offers.borrow();

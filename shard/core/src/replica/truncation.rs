@@ -46,7 +46,7 @@ pub(super) fn truncation_batch(config: &CoreConfig) -> (u64, u64) {
 }
 
 impl RaftReplica {
-    /// One tick of the log's age. True if it is due for a check.
+    /// Ages the log by one tick. Returns true if a truncation check is due.
     pub(super) fn tick_log(&mut self) -> bool {
         self.ticks_since_truncation = self.ticks_since_truncation.saturating_add(1);
         let is_due = self.ticks_since_truncation.is_multiple_of(SAMPLE_TICKS);

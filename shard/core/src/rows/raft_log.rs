@@ -21,7 +21,7 @@ const KIND_ENTRY: u8 = 2;
 pub struct LocalState {
     /// Index of the last entry before the log's start.
     pub truncated_index: u64,
-    /// Term of that entry.
+    /// Term of the last entry before the log's start.
     pub truncated_term: u64,
     /// This replica's replica ID.
     pub replica_id: ReplicaId,

@@ -17,7 +17,7 @@ pub struct SessionRow {
     pub payload_hash: Digest,
     /// The committed transaction.
     pub tx_id: TxId,
-    /// The block it is in.
+    /// Height of the transaction's block.
     pub height: u64,
     /// Zero-based index of the transaction in its block.
     pub tx_index: u32,
@@ -64,7 +64,7 @@ pub enum DedupMode {
 /// A client's sequence state on a vault. Never evicted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClientRow {
-    /// Sequence of its last committed transaction.
+    /// Sequence number of the client's last committed transaction.
     pub last_sequence: u64,
     /// The client's deduplication mode.
     pub contract: DedupMode,
@@ -100,9 +100,9 @@ impl ClientRow {
 /// A row of the `sessions` column family.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionsRow {
-    /// An idempotency key.
+    /// Row of an idempotency key.
     Key(SessionRow),
-    /// A client.
+    /// Row of a client's sequence state.
     Client(ClientRow),
 }
 

@@ -9,7 +9,7 @@ use ledger_types::VaultRef;
 
 use super::prefix_end;
 
-/// The reserved page id of anchors.
+/// Page ID reserved for anchor rows, which record each flush of the tree.
 const ANCHORS_ID: u64 = 0;
 /// The reserved page id of retired versions.
 const RETIRED_ID: u64 = u64::MAX;
@@ -32,11 +32,11 @@ pub fn tree_anchor_range(vault: VaultRef, height: u64) -> (Vec<u8>, Vec<u8>) {
 /// A version of a page that a flush retired.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RetiredPage {
-    /// Height of the flush that retired it.
+    /// Height of the flush that retired the page version.
     pub retired_height: u64,
     /// The page's id.
     pub id: u64,
-    /// Height of the flush that had written it.
+    /// Height of the flush that wrote the page version.
     pub height: u64,
 }
 
@@ -60,7 +60,7 @@ pub enum TreeRow {
     Anchor { height: u64 },
     Page {
         id: u64,
-        /// Height of the flush that wrote it.
+        /// Height of the flush that wrote the page.
         height: u64,
     },
     /// A retired version of a page.

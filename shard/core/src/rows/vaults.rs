@@ -38,7 +38,7 @@ pub struct ShardRow {
     pub applied_index: u64,
     /// Term of the last applied entry.
     pub applied_term: u64,
-    /// Voters and learners, as of that entry.
+    /// Voters and learners as of the last applied entry.
     pub conf_state: ConfState,
     /// Every replica ID of the shard and its node.
     pub replicas: Vec<Replica>,
@@ -160,7 +160,7 @@ pub struct VaultRow {
     pub log_root: Digest,
     /// Root of the state tree after the last block.
     pub state_root: Digest,
-    /// Number of keys in that tree.
+    /// Number of keys in the state tree.
     pub state_keys: u64,
     /// Time of the last block, Unix nanoseconds.
     pub block_time_ns: u64,
@@ -172,12 +172,12 @@ pub struct VaultRow {
     pub history_floor: u64,
     /// Lowest height whose idempotency keys are kept.
     pub session_floor_height: u64,
-    /// Idempotency-key rows of the vault.
+    /// Number of idempotency-key rows in the vault.
     pub session_rows: u64,
     /// Time between the block at the session floor and the last one, in nanoseconds. The time between two blocks counts
     /// only up to a maximum, which limits the effect of a wrong clock.
     pub session_age_ns: u64,
-    /// The number in the origin of the current log.
+    /// Epoch of the current block log, which is part of the log's origin.
     pub log_epoch: u64,
     /// Whether the vault accepts reads and writes.
     pub status: VaultStatus,

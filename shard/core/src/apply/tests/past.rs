@@ -37,7 +37,7 @@ type State = BTreeMap<Vec<u8>, Vec<u8>>;
 /// A vault with all its past states.
 struct VaultHistory {
     machine: Machine,
-    /// By height.
+    /// The vault's state at each height.
     states: Vec<State>,
     dice: Dice,
 }

@@ -120,10 +120,10 @@ fn comparable(rows: &MemoryRows) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
     all
 }
 
-/// What happens to a batch.
+/// Outcome of a batch in a random run.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
-    /// It is applied and written.
+    /// The batch is applied and written.
     Written,
     /// The process crashes before the batch is written.
     Lost,

@@ -21,7 +21,7 @@ pub const GRANTS_MAX: u64 = 10_000;
 /// Fields: those of the [`GrantEntity`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetGrant {
-    /// The grant.
+    /// Grant to store.
     pub grant: GrantEntity,
 }
 

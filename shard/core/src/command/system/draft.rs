@@ -53,7 +53,7 @@ pub trait EntityView {
 /// The outcome of a bounded search for a vault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum VaultSearch {
-    /// This vault matches.
+    /// The search found this matching vault.
     Found(VaultRef),
     /// No vault up to this one matches; the search is incomplete.
     Open(VaultRef),

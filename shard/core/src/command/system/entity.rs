@@ -86,11 +86,11 @@ impl SystemEntity for ClosingEntity {
 /// [`super::FinishDeleteVault`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PendingEntity {
-    /// The vault.
+    /// Vault that awaits its first block or its seal.
     pub vault: VaultRef,
-    /// The shard that is to make its first block, or to seal it.
+    /// Shard that must create the vault's first block, or seal the vault.
     pub shard: ShardId,
-    /// The owner epoch of its shard.
+    /// Owner epoch of the vault.
     pub owner_epoch: OwnerEpoch,
 }
 
@@ -116,7 +116,7 @@ impl SystemEntity for ShardVaultsEntity {
 /// A shard's position in the order by load. The order is in its key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ShardByLoadEntity {
-    /// The shard.
+    /// ID of the shard.
     pub shard: ShardId,
 }
 
@@ -144,7 +144,7 @@ impl SystemEntity for DeletionEntity {
 /// This is not a node state, because clients of earlier releases decode nodes and would reject an unknown state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DecommissionEntity {
-    /// When the operator requested it, in Unix nanoseconds.
+    /// Time at which the operator requested the decommission, in Unix nanoseconds.
     pub requested_at_ns: u64,
 }
 

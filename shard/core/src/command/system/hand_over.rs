@@ -20,7 +20,7 @@ use super::shards::{nodes_of, settled_shard};
 use crate::command::adopt_vault::ReleasedTip;
 use crate::entry::ELASTIC_LEVEL;
 
-/// Prefix of the records' keys.
+/// Key prefix of ownership transfer records.
 pub const HAND_OVER_PREFIX: &str = "handover/";
 /// Maximum number of vaults in one transfer.
 pub const HAND_OVER_VAULTS_MAX: usize = 64;
@@ -46,7 +46,7 @@ pub enum HandOverDecision {
 /// A vault in an ownership transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MovingVault {
-    /// The vault.
+    /// Vault being transferred.
     pub vault: VaultRef,
     /// The epoch in which the source owned the vault when the transfer began.
     pub owner_epoch: OwnerEpoch,
@@ -57,13 +57,13 @@ pub struct MovingVault {
 pub struct HandOverEntity {
     /// Unique ID of the transfer.
     pub id: u64,
-    /// The source shard.
+    /// Shard that releases the vaults.
     pub source: ShardId,
-    /// The target shard.
+    /// Shard that adopts the vaults.
     pub target: ShardId,
-    /// The vaults, ascending.
+    /// Vaults being transferred, in ascending order.
     pub vaults: Vec<MovingVault>,
-    /// The outcome, once decided.
+    /// Outcome of the transfer, once decided.
     pub decision: HandOverDecision,
 }
 
@@ -198,11 +198,11 @@ const HAND_OVER_SEQUENCE: &str = "handover";
 /// Fields: `source u64 ‖ target u64 ‖ vault count u16 ‖ vaults 16`, strictly ascending.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BeginHandOver {
-    /// The source shard.
+    /// Shard that releases the vaults.
     pub source: ShardId,
-    /// The target shard.
+    /// Shard that adopts the vaults.
     pub target: ShardId,
-    /// The vaults, strictly ascending.
+    /// Vaults to transfer, strictly ascending.
     pub vaults: Vec<VaultRef>,
 }
 
@@ -293,7 +293,7 @@ pub(super) fn movable(
 /// only if there are some.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DecideHandOver {
-    /// The source shard.
+    /// Source shard of the transfer to decide.
     pub source: ShardId,
     /// ID of the transfer.
     pub id: u64,
@@ -392,7 +392,7 @@ fn give(record: &HandOverEntity, draft: &mut Draft<'_>) -> Result<(), SystemFaul
 /// Fields: `source u64 ‖ id u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EndHandOver {
-    /// The source shard.
+    /// Source shard of the transfer to end.
     pub source: ShardId,
     /// ID of the transfer.
     pub id: u64,

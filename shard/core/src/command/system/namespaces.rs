@@ -122,7 +122,7 @@ impl MetadataCommand for CreateNamespaceAs {
 /// Fields: `namespace u64 ‖ name (u16 len)`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RenameNamespace {
-    /// The namespace.
+    /// Namespace to rename.
     pub namespace: NamespaceId,
     /// The new name, unique in the cluster.
     pub name: String,
@@ -163,7 +163,7 @@ pub const LIVE_VAULTS_COUNTED_MAX: u64 = 10_000;
 /// Fields: `namespace u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DeleteNamespace {
-    /// The namespace.
+    /// Namespace to delete.
     pub namespace: NamespaceId,
 }
 

@@ -30,13 +30,13 @@ use crate::entry::ELASTIC_LEVEL;
 pub struct RegisterNode {
     /// The node's configured name.
     pub name: String,
-    /// The ID of its data directory.
+    /// ID of the node's data directory.
     pub store_id: StoreId,
-    /// The public half of its Ed25519 key.
+    /// The node's Ed25519 public key.
     pub public_key: [u8; 32],
     /// The node's network address, `host:port`.
     pub address: String,
-    /// Its failure zone; empty if none is configured.
+    /// The node's failure zone; empty if none is configured.
     pub zone: String,
 }
 
@@ -169,7 +169,7 @@ pub enum NodeIntent {
 pub struct SetNodeState {
     /// The requested state.
     pub intent: NodeIntent,
-    /// The nodes.
+    /// Nodes whose state is set.
     pub nodes: BTreeSet<NodeId>,
 }
 
@@ -228,7 +228,7 @@ impl MetadataCommand for SetNodeState {
 /// Fields: `node u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RetireNode {
-    /// The node.
+    /// Decommissioned node to remove.
     pub node: NodeId,
 }
 
@@ -265,9 +265,9 @@ impl MetadataCommand for RetireNode {
 /// Fields: `level u8 ‖ node count u16 ‖ node numbers u64`, strictly ascending.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RaiseFeatureLevel {
-    /// The new level. Entries store it in one byte.
+    /// New feature level. Entries store it in one byte.
     pub level: u8,
-    /// The nodes that have confirmed that they support it.
+    /// Nodes that have confirmed support for the new feature level.
     pub known_by: BTreeSet<NodeId>,
 }
 

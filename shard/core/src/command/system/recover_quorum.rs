@@ -32,7 +32,7 @@ const KEEPER_LEN: usize = 24;
 pub struct Keeper {
     /// The shard's epoch when the replica was chosen. The command is rejected if it has changed.
     pub epoch: u64,
-    /// The replica.
+    /// ID of the surviving replica.
     pub replica_id: ReplicaId,
 }
 
@@ -211,7 +211,7 @@ const LOST_VAULTS_PER_COMMAND_MAX: usize = 4_096;
 /// Fields: `shard u64 ‖ is last u8 ‖ vault count u16 ‖ vaults 16`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReopenVaults {
-    /// The shard.
+    /// Shard that was recovered.
     pub shard: ShardId,
     /// Vaults that the surviving replica has.
     pub vaults: Vec<VaultRef>,

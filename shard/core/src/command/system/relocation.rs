@@ -21,7 +21,7 @@ use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, rejec
 use super::shards::{CloseShard, create_beside, nodes_of, settled_shard};
 use crate::entry::ELASTIC_LEVEL;
 
-/// Prefix of the records' keys.
+/// Key prefix of relocation records.
 pub const RELOCATION_PREFIX: &str = "relocation/";
 /// Maximum number of concurrent relocations. Each has its own transit shard.
 pub const RELOCATIONS_MAX: usize = 32;
@@ -34,11 +34,11 @@ pub fn relocation_key(transit: ShardId) -> String {
 /// A relocation in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RelocationEntity {
-    /// The transit shard.
+    /// Temporary shard that carries the vaults from the source's nodes to the target's.
     pub transit: ShardId,
     /// The shard that owned the vaults when the relocation began.
     pub source: ShardId,
-    /// The target shard.
+    /// Shard that the vaults move to.
     pub target: ShardId,
     /// An ownership transfer begins only if its expected pause is at most this many milliseconds.
     pub pause_max_ms: u32,
@@ -164,13 +164,13 @@ impl Draft<'_> {
 /// Fields: `source u64 ‖ target u64 ‖ longest pause u32 ‖ vault count u16 ‖ vaults 16`, strictly ascending.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BeginRelocation {
-    /// The source shard.
+    /// Shard that currently owns the vaults.
     pub source: ShardId,
-    /// The target shard.
+    /// Shard that the vaults move to.
     pub target: ShardId,
     /// An ownership transfer begins only if its expected pause is at most this many milliseconds.
     pub pause_max_ms: u32,
-    /// The vaults, strictly ascending.
+    /// Vaults to relocate, strictly ascending.
     pub vaults: Vec<VaultRef>,
 }
 
@@ -245,7 +245,7 @@ impl BeginRelocation {
 /// Fields: `transit u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EndRelocation {
-    /// The transit shard.
+    /// Transit shard of the relocation to end.
     pub transit: ShardId,
 }
 

@@ -22,7 +22,7 @@ use crate::entry::ELASTIC_LEVEL;
 /// Fields: `shard u64 ‖ epoch u64 ‖ count u16 ‖ node u64… ‖ count u16 ‖ replica ID u64…`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeReplicas {
-    /// The shard.
+    /// Shard whose replicas change.
     pub shard: ShardId,
     /// The shard epoch that the change was planned for. The command is rejected if the epoch has changed.
     pub epoch: u64,
@@ -187,7 +187,7 @@ fn read_numbers(reader: &mut Reader<'_>, field: &'static str) -> Result<Vec<u64>
 /// Fields: `shard u64 ‖ epoch u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FinishChange {
-    /// The shard.
+    /// Shard whose membership change has completed.
     pub shard: ShardId,
     /// The epoch of the entity that the shard was found to match.
     pub epoch: u64,
@@ -298,7 +298,7 @@ pub(super) fn bury(
 /// Fields: `shard u64 ‖ old replica_id u64 ‖ node u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplaceReplica {
-    /// The shard.
+    /// Shard whose replica is replaced.
     pub shard: ShardId,
     /// The replica to remove. During a change of the shard, only the joining replica may be named, and only once its
     /// node was removed: it will never arrive, and another one replaces it.
@@ -343,7 +343,7 @@ impl MetadataCommand for ReplaceReplica {
 /// Fields: `shard u64 ‖ old replica_id u64 ‖ epoch u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FinishReplacement {
-    /// The shard.
+    /// Shard whose replica was replaced.
     pub shard: ShardId,
     /// The removed replica.
     pub old: ReplicaId,

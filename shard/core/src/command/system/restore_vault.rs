@@ -29,9 +29,9 @@ const NEXT_ID_MAX: u64 = PUBLIC_ID_MAX / 2;
 /// next namespace u64 ‖ next vault u64`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestoreVault {
-    /// The vault, under the ids that it had.
+    /// Vault to restore, under its original IDs.
     pub vault: VaultRef,
-    /// The name of its namespace.
+    /// Name of the vault's namespace.
     pub name: String,
     /// Which block bodies are kept.
     pub retention: Retention,

@@ -15,22 +15,22 @@ pub enum SystemResult {
     ClusterBootstrapped { cluster: ClusterId },
     NodeRegistered {
         node: NodeId,
-        /// True if it was not registered before.
+        /// True if the node was not registered before.
         created: bool,
     },
     /// The shards exist.
     ShardsReady {
         /// Current number of data shards; fewer than requested if one command may not create that many.
         data_shards: u64,
-        /// Those that this command created, ascending.
+        /// Shards that this command created, in ascending order.
         created: Vec<ShardId>,
     },
     /// The namespace exists; its vault 0 awaits its first block.
     NamespaceCreated {
         namespace: NamespaceId,
-        /// The shard of its vault 0.
+        /// Shard assigned to the namespace's vault 0.
         shard: ShardId,
-        /// The owner epoch of its vault 0.
+        /// Owner epoch of the namespace's vault 0.
         owner_epoch: OwnerEpoch,
     },
     /// The namespace has this name, given by this command or an earlier one.
@@ -40,9 +40,9 @@ pub enum SystemResult {
         vault: VaultRef,
         shard: ShardId,
         owner_epoch: OwnerEpoch,
-        /// True if it still awaits its first block.
+        /// True if the vault still awaits its first block.
         pending: bool,
-        /// True if this command created it.
+        /// True if this command created the vault.
         created: bool,
     },
     /// The vault is assigned to a shard, which waits for its blocks.
@@ -50,7 +50,7 @@ pub enum SystemResult {
         vault: VaultRef,
         /// The vault's new log epoch.
         log_epoch: u64,
-        /// True if this command created it.
+        /// True if this command created the vault.
         created: bool,
     },
     /// The vault is active.
@@ -58,13 +58,13 @@ pub enum SystemResult {
     /// The vault is deleted, by this command or an earlier one. Its shard may still have to seal it.
     VaultDeleting {
         vault: VaultRef,
-        /// When it was deleted, Unix nanoseconds.
+        /// Time at which the vault was deleted, in Unix nanoseconds.
         deleted_at_ns: u64,
     },
     /// The namespace is deleted, by this command or an earlier one. Its vault 0 may still have to be sealed.
     NamespaceDeleting {
         namespace: NamespaceId,
-        /// When it was deleted, Unix nanoseconds.
+        /// Time at which the namespace was deleted, in Unix nanoseconds.
         deleted_at_ns: u64,
     },
     /// The vault's shard has sealed it.
@@ -101,7 +101,7 @@ pub enum SystemResult {
     /// There is an empty shard on the same nodes.
     SiblingReady {
         shard: ShardId,
-        /// True if this command created it.
+        /// True if this command created the shard.
         created: bool,
     },
     /// The ownership transfer is recorded, by this command or an earlier one.
@@ -118,12 +118,12 @@ pub enum SystemResult {
     ShardClosing { shard: ShardId },
     /// The relocation is recorded, by this command or an earlier one.
     RelocationBegun {
-        /// The transit shard.
+        /// Temporary shard that carries the vaults during the relocation.
         transit: ShardId,
     },
     /// The record of the relocation is removed, by this command or an earlier one.
     RelocationEnded {
-        /// The transit shard.
+        /// Temporary shard that carried the vaults during the relocation.
         transit: ShardId,
     },
     /// The shard is removed, by this command or an earlier one.

@@ -119,7 +119,7 @@ impl Placement {
 /// Fields: `shard u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CreateSibling {
-    /// The other shard.
+    /// Existing shard on whose nodes the new shard is created.
     pub shard: ShardId,
 }
 
@@ -212,7 +212,7 @@ pub(super) const VAULTS_PER_STEP: usize = 4_096;
 /// Fields: `shard u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CloseShard {
-    /// The shard.
+    /// Shard to remove.
     pub shard: ShardId,
 }
 

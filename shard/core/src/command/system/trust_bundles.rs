@@ -51,9 +51,9 @@ pub const BUNDLE_LINK_BYTES_MAX: usize = 64 * 1024;
 /// Fields: `sequence u64 ‖ link (u32 len)`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoreBundleLink {
-    /// The proved bundle's number.
+    /// Sequence number of the proved trust bundle.
     pub sequence: u64,
-    /// A verified read of it, in its canonical encoding.
+    /// Verified read of the trust bundle, in its canonical encoding.
     pub link: Vec<u8>,
 }
 

@@ -27,7 +27,7 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// Nothing is ever dropped.
+    /// Retention that keeps every block body.
     pub const KEEP_ALL: Retention = Retention { mode: RetentionMode::KeepAll, blocks: 0 };
 
     pub(super) fn check(self) -> Result<(), InvalidCommand> {
@@ -64,7 +64,7 @@ impl Field for Retention {
 /// `0x00` or `0x01 ‖ value`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CreateVault {
-    /// The namespace.
+    /// Namespace in which the vault is created.
     pub namespace: NamespaceId,
     /// The vault's id if the caller chose it; otherwise the namespace's next one is used.
     pub vault: Option<VaultId>,
@@ -163,7 +163,7 @@ pub(super) fn place(
 /// Fields: `namespace u64 ‖ vault u64 ‖ owner epoch u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ActivateVault {
-    /// The vault.
+    /// Vault to activate.
     pub vault: VaultRef,
     /// The owner epoch under which the block was made.
     pub owner_epoch: OwnerEpoch,
@@ -191,7 +191,7 @@ impl MetadataCommand for ActivateVault {
 /// Fields: `namespace u64 ‖ vault u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DeleteVault {
-    /// The vault; not vault 0.
+    /// Vault to delete; must not be vault 0.
     pub vault: VaultRef,
 }
 
@@ -240,9 +240,9 @@ pub(super) fn begin_deletion(entity: &VaultEntity, draft: &mut Draft<'_>) {
 /// Fields: `namespace u64 ‖ vault u64 ‖ owner epoch u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FinishDeleteVault {
-    /// The vault.
+    /// Vault that its shard has sealed.
     pub vault: VaultRef,
-    /// The owner epoch under which it was sealed.
+    /// Owner epoch under which the vault was sealed.
     pub owner_epoch: OwnerEpoch,
 }
 

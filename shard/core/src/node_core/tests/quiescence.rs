@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Prefers node 2 as its leader.
+/// Shard whose preferred leader is node 2.
 const SHARD: ShardId = ShardId(1);
 
 /// Three nodes whose data shards are quiesced under their preferred leaders.
@@ -18,7 +18,7 @@ fn status(cluster: &Cluster, node: u64) -> ReplicaStatus {
     cluster.nodes[&node].core.status(SHARD).expect("it runs")
 }
 
-/// Ticks until the condition holds, and returns how often.
+/// Ticks until the condition holds and returns the number of ticks.
 #[track_caller]
 fn tick_until(cluster: &mut Cluster, holds: impl Fn(&Cluster) -> bool) -> u64 {
     for ticks in 0..300 {
@@ -105,7 +105,7 @@ fn restart_of_the_leader_is_detected_without_silence() {
     // Until the vote embargo of the last heartbeat is over.
     cluster.tick(10);
     cluster.crash(2);
-    // As if it were hibernated: the node answers pings, but does not run the replica.
+    // Simulates hibernation: the node responds to pings but does not run the replica.
     cluster.nodes.get_mut(&2).expect("known").durable.remove(&SHARD);
     cluster.start(2);
     cluster.tick(10);

@@ -67,7 +67,7 @@ fn other_leaders_are_rejected_while_current_leader_is_active() {
         assert_eq!(fault(&effects), Some(&expected));
         assert_eq!((replica.status().term, replica.status().last_index), (6, 5));
     }
-    // Nor can an unknown peer depose that leader by asking for votes as in a leadership transfer.
+    // An unknown peer cannot depose the leader with a leadership-transfer vote request either.
     let heir = |m: &mut Message| {
         (m.term, m.index, m.log_term) = (7, 5, 5);
         m.context = b"CampaignTransfer".to_vec();
@@ -76,7 +76,7 @@ fn other_leaders_are_rejected_while_current_leader_is_active() {
     assert_eq!(replica.status().term, 6);
     report(&mut replica, 3, MessageType::MsgRequestVote, heir);
     assert_eq!(replica.status().term, 7);
-    // Without a leader an unknown peer may lead a newer configuration: the members are asked.
+    // Without a leader, an unknown peer may lead a newer configuration, so the members are queried.
     let later = |m: &mut Message| m.term = 8;
     let effects = report(&mut replica, 9, MessageType::MsgHeartbeat, later);
     let asked: Vec<NodeId> = effects.messages.iter().map(|one| one.node).collect();
@@ -89,7 +89,7 @@ fn other_leaders_are_rejected_while_current_leader_is_active() {
         report(&mut replica, 9, MessageType::MsgHeartbeat, later);
         assert_eq!(replica.status().term, term, "{leader} on {node}");
     }
-    // It reports its own leader when asked.
+    // The replica reports its own leader when queried.
     let answer = step_payload(&mut replica, query).messages.remove(0);
     let expected = [&[0, 2][..], &9u64.to_be_bytes(), &2u64.to_be_bytes()].concat();
     assert_eq!((answer.node, answer.message.payload), (NodeId(3), expected));
@@ -108,7 +108,8 @@ fn unknown_leader_is_eventually_accepted_if_no_member_names_one() {
     let mut replica = replica();
     let mut ticks = 0;
     while replica.status().term == 5 {
-        // Without this replica it has no quorum, and steps down every other half second. A replaced one follows nobody.
+        // Without this replica the leader has no quorum, and steps down every other half second. A replaced one has no
+        // leader.
         if ticks / 10 % 2 == 0 {
             report(&mut replica, 9, MessageType::MsgHeartbeat, |_| {});
         }
@@ -218,7 +219,7 @@ fn leader_with_invalid_entries_is_eventually_ignored() {
             roles.push(role);
         }
     }
-    // It starts an election, and follows again when nobody votes for it.
+    // The replica starts an election, and becomes a follower again when it gets no votes.
     assert!(roles.starts_with(&[Role::Follower, Role::Candidate, Role::Follower]), "{roles:?}");
     // Valid entries end the suspicion at once.
     for _ in 0..200 {
