@@ -114,8 +114,13 @@ pub(super) async fn write_until_full(node: &Node, vault: VaultRef) -> usize {
 
 /// Runs a status command until it reports `text`. Keeps writing meanwhile, because a flush or compaction that finishes
 /// frees enough space to clear the condition.
-async fn refill_until_reported(cluster: &Cluster, vault: VaultRef, line: &str, text: &str) {
-    let (node, operator) = (cluster.node(0), Operator::of(cluster));
+async fn refill_until_reported(
+    node: &Node,
+    operator: &Operator,
+    vault: VaultRef,
+    line: &str,
+    text: &str,
+) {
     let refill_and_run = async || {
         while node.put(vault, "ballast", &value(0)).await.is_ok() {}
         tokio::task::block_in_place(|| operator.runs(line))
@@ -132,10 +137,12 @@ async fn full_disks_reject_only_new_data() {
     let written_bytes = written * VALUE_BYTES;
     assert!(written_bytes > 10 << 20, "only {written_bytes} bytes went in");
 
+    let operator = Operator::of(&cluster);
     let line = "ledger-admin cluster-status";
-    refill_until_reported(&cluster, vault, line, "disk space is low on nodes").await;
+    refill_until_reported(&node, &operator, vault, line, "disk space is low on nodes").await;
     let line = "ledger-admin vault-status --namespace full --vault 1";
-    refill_until_reported(&cluster, vault, line, "WRITES UNAVAILABLE: disk space is low").await;
+    refill_until_reported(&node, &operator, vault, line, "WRITES UNAVAILABLE: disk space is low")
+        .await;
 
     // Everything except new data continues: reads, deletions, elections, restarts.
     cluster.assert_ready().await;

@@ -65,7 +65,7 @@ async fn relocation_survives_loss_of_system_leader() {
     let planned = ask(&client, vault, target, true).await;
     assert_eq!((planned.shard, planned.steps.len()), (source, 4), "{planned:?}");
     let said = tool.says(&format!("{line} --dry-run"));
-    assert!(said.contains(&planned.steps[0]) && said.contains("removed shard"), "{said}");
+    assert!(said.contains(&planned.steps[0]) && said.contains(&planned.steps[3]), "{said}");
     let moved = tool.json(&format!("{line} --wait"));
     assert_eq!((&moved["shard"], &moved["steps"]), (&json!(target.0), &json!([])));
     load.wait_more(5).await;
