@@ -4,7 +4,7 @@
 #   benches/limits.sh large [KEYS]             one node with 2 GiB: imports relationships until a vault has KEYS keys
 #                                              (10,000,000), then compares batches to it with those to a small vault
 #   benches/limits.sh isolation [SECONDS]      three nodes: latency of a vault while another one in its shard is
-#                                              saturated by batches, and by an import
+#                                              saturated by batches, an import and a restore
 #   benches/limits.sh overload [SECONDS]       three nodes with 500m CPU and 512 MiB each: goodput of 200 kB batches
 #                                              with 4 to 256 clients
 #
@@ -68,6 +68,12 @@ isolation() {
     pids[0]=$!
     probe "beside an import"
     kill -0 "${pids[0]}" || fail "the import ended before the measurement"
+    kill "${pids[0]}"
+    cli snapshot create -n noisy "$root/noisy.tar.gz" >/dev/null
+    "$binaries/ledger-cli" --addresses "$(addresses 3)" snapshot restore "$root/noisy.tar.gz" -n noisy --as copy >/dev/null &
+    pids[0]=$!
+    probe "beside a restore"
+    kill -0 "${pids[0]}" || fail "the restore ended before the measurement"
 }
 
 overload() {

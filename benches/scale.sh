@@ -4,6 +4,8 @@
 #   benches/scale.sh nodes [PERCENT]   writes with 3 nodes and 8 shards, with 6 nodes, and with 32 shards; time and
 #                                      bytes until the cluster is balanced again under load. Each node is limited to
 #                                      PERCENT of a core, 20 by default. Needs root and cgroups.
+#   benches/scale.sh fixed NODES SHARDS [PERCENT]
+#                                      writes with a cluster that is bootstrapped at that size; takes a minute
 #
 # Needs a built workspace (make build). All data goes to a temporary directory that is removed on exit.
 source "$(dirname "$0")/cluster.sh"
@@ -125,7 +127,17 @@ nodes() {
     awk -v a="$first" -v b="$rate" 'BEGIN { printf "%.2f times as many writes as at first\n", b / a }'
 }
 
-case "${1:-}" in
-    nodes) "$@" ;;
-    *) sed -n '2,8p' "$0"; exit 2 ;;
+fixed() { # nodes, shards, percent
+    local n
+    founders="$1" members="$1" extra=(LEDGER_SHARDS="$2") vaults=64 work_of_clients=(--clients 512 --keys 1000)
+    create_cgroups
+    start_all
+    load --op batch --keys 1000 --clients 16 --duration 5s >/dev/null
+    for ((n = 1; n <= members; n++)); do limit_cpu "$n" "${3:-20}"; done
+    measure "$1 nodes, $2 shards" "${SECONDS_EACH:-30}"
+}
+
+case "${1:-}:$#" in
+    nodes:[12] | fixed:[34]) "$@" ;;
+    *) sed -n '2,10p' "$0"; exit 2 ;;
 esac
