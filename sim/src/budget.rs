@@ -97,7 +97,7 @@ impl World {
     /// True if a shard survives the replica at `place` losing this part, or everything for [`Part::Node`].
     ///
     /// Either a quorum of replicas remains intact, or a quorum still has its logs, every quorum includes an intact
-    /// replica, and one intact replica has all committed entries (`docs/decisions/0024-damaged-replicas.md`). No
+    /// replica, and one intact replica has all committed entries (`docs/decisions/0024-corrupt-replicas.md`). No
     /// replica without state may have later entries: after a restart it does not know the voters, so it could not lead,
     /// and would reject every other candidate.
     fn survives(&self, plan: &ShardPlan, place: usize, part: Part) -> bool {

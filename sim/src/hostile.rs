@@ -2,7 +2,7 @@
 //! bits.
 //!
 //! Only messages that the core can tolerate are forged. Raft trusts a member that falsely claims to be elected, claims
-//! entries that it lacks, or votes twice (see `docs/decisions/0022-entries-checked-at-the-door.md`).
+//! entries that it lacks, or votes twice (see `docs/decisions/0022-entry-validation.md`).
 
 use std::collections::VecDeque;
 
