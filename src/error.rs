@@ -80,7 +80,7 @@ pub enum Failure {
     FeatureLevelTooLow,
     /// The planner rejected a change to nodes or shards.
     #[error(transparent)]
-    ChangeRefused(#[from] PlanBlocker),
+    ChangeRejected(#[from] PlanBlocker),
     #[error("transaction not found in block {height}, which has {count} transactions")]
     NoSuchTransaction { height: u64, count: u64 },
     #[error("unknown health check service {0:?}")]
@@ -177,7 +177,7 @@ pub enum Failure {
         scope: Option<AccessScope>,
     },
     #[error("{0}")]
-    AccessRefused(String),
+    AccessRejected(String),
     #[error("the response exceeds {limit} ({max}); use pagination")]
     ResponseTooLarge { limit: &'static str, max: u64 },
     /// The deadline expired, and nothing was changed.

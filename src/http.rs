@@ -218,7 +218,7 @@ mod tests {
         let types: Vec<&str> = metrics.lines().filter(|line| line.starts_with("# TYPE")).collect();
         assert!(types.windows(2).all(|two| two[0] != two[1]), "no name is used twice: {types:?}");
         assert!(get_text(address, "/nothing").await.starts_with("HTTP/1.1 404"));
-        assert_logs_are_refused(address).await;
+        assert_logs_are_rejected(address).await;
         assert_page_is_there(address).await;
         stop.send(()).unwrap();
         serving.await.unwrap().unwrap();
@@ -256,7 +256,7 @@ mod tests {
     }
 
     /// Checks the responses for log files before bootstrap, and that only read methods are allowed.
-    async fn assert_logs_are_refused(address: std::net::SocketAddr) {
+    async fn assert_logs_are_rejected(address: std::net::SocketAddr) {
         let log = "/log/ns/0/vault/0/0";
         for file in ["checkpoint", "tile/0/000", "tile/entries/000.p/7"] {
             let response = get_text(address, &format!("{log}/{file}")).await;

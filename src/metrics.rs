@@ -12,7 +12,7 @@ mod replicas;
 mod requests;
 
 pub use driver::read_driver;
-pub use listeners::{ListenerMetrics, RefusalMetrics};
+pub use listeners::{ListenerMetrics, RejectionMetrics};
 pub use metric_set::MetricSet;
 pub use peers::read_peers;
 pub use replicas::read_replicas;

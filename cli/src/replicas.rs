@@ -22,10 +22,10 @@ use tonic::{Request, Status};
 /// The metadata key that marks a forwarded request.
 const FORWARDED: &str = "ledger-forwarded";
 /// The metadata key for the maximum response size.
-const ANSWER_BYTES: &str = "x-ledger-answer-bytes-max";
+const RESPONSE_BYTES: &str = "x-ledger-answer-bytes-max";
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// Request timeout. Without it, one lost response would block a comparison forever.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const RESPONSE_MAX: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Marks each request as not forwardable, and allows a large response.
@@ -35,7 +35,7 @@ pub struct LocalOnlyInterceptor;
 impl Interceptor for LocalOnlyInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
-        request.metadata_mut().insert(ANSWER_BYTES, MetadataValue::from(ANSWER_BYTES_MAX));
+        request.metadata_mut().insert(RESPONSE_BYTES, MetadataValue::from(ANSWER_BYTES_MAX));
         Ok(request)
     }
 }
@@ -79,7 +79,7 @@ impl Replica {
     pub fn at(address: &str) -> Result<Replica, ReplicaError> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"));
         let endpoint = endpoint.map_err(|_| ReplicaError::Address(address.to_owned()))?;
-        let endpoint = endpoint.connect_timeout(CONNECT_MAX).timeout(ANSWER_MAX);
+        let endpoint = endpoint.connect_timeout(CONNECT_MAX).timeout(RESPONSE_MAX);
         let channel = InterceptedService::new(endpoint.connect_lazy(), LocalOnlyInterceptor);
         Ok(Replica { address: address.to_owned(), channel })
     }

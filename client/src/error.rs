@@ -57,7 +57,7 @@ impl ServerError {
     }
 
     /// Parses an error that arrived as a message on a stream.
-    pub(crate) fn from_refusal(refusal: v1::Refusal) -> ServerError {
+    pub(crate) fn from_rejection(refusal: v1::Refusal) -> ServerError {
         let message = refusal.message;
         let pair = |field: String| (field, message.clone());
         ServerError {

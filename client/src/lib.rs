@@ -54,7 +54,7 @@ pub use client::key_history::{HistoryEnd, KeyHistory, KeyVersion};
 pub use client::list::{Entity, EntityPages, ListOptions, Page, RelationshipPages, ResourcePages};
 pub use client::maintenance::{RemovalScope, VaultSnapshot};
 pub use client::moves::VaultMove;
-pub use client::read::{BatchReadValues, Block, ReadAnswer, Tip};
+pub use client::read::{BatchReadValues, Block, ReadResponse, Tip};
 pub use client::receipts::ReceiptProof;
 pub use client::restore::BlockBytes;
 pub use client::survey::NodeStatusResult;

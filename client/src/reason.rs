@@ -63,19 +63,19 @@ reasons! {
     /// A stream was idle for too long, or the client did not read from it.
     IdleStream = "IDLE_STREAM",
     /// The request was corrupted between two nodes and had no effect.
-    MessageDamaged = "MESSAGE_DAMAGED",
+    MessageCorrupt = "MESSAGE_DAMAGED",
     /// The client ID is protected by a different secret.
     WrongClientSecret = "WRONG_CLIENT_SECRET",
     /// Authorization is enabled, and the client lacks the required role.
     NotPermitted = "NOT_PERMITTED",
     /// A change of roles or of the authorization mode was rejected.
-    AccessRefused = "ACCESS_REFUSED",
+    AccessRejected = "ACCESS_REFUSED",
     /// The node has reached its limit of watches.
     TooManyWatches = "TOO_MANY_WATCHES",
     /// A watch was not read for too long; the metadata contain the height at which to resume.
     SlowWatcher = "SLOW_WATCHER",
     /// The complete response would exceed the size limit; use pagination.
-    AnswerTooLarge = "ANSWER_TOO_LARGE",
+    ResponseTooLarge = "ANSWER_TOO_LARGE",
     /// The deadline passed.
     DeadlineExceeded = "DEADLINE_EXCEEDED",
     /// There is no such namespace.
@@ -83,7 +83,7 @@ reasons! {
     /// The namespace is deleted; its ID is never used again.
     NamespaceDeleted = "NAMESPACE_DELETED",
     /// A change of nodes or shards was rejected; the metadata name the blocker.
-    ChangeRefused = "CHANGE_REFUSED",
+    ChangeRejected = "CHANGE_REFUSED",
     /// The namespace still has vaults, which must be deleted first; the metadata contain their number.
     NamespaceNotEmpty = "NAMESPACE_NOT_EMPTY",
     /// Some nodes do not support the requested feature level, or do not respond; the metadata contain their names.

@@ -50,7 +50,7 @@ impl Scene {
         Scene { node, cluster, state, reader }
     }
 
-    fn assert_refused<T: std::fmt::Debug>(
+    fn assert_rejected<T: std::fmt::Debug>(
         &self,
         before: &BTreeMap<String, Vec<u8>>,
         outcome: Result<T, ClientError>,
@@ -88,10 +88,10 @@ impl Scene {
     /// Makes the server apply `change` to its `n`-th list response from now, counting from 0.
     fn lie_in_page(&self, n: usize, change: impl Fn(&mut ListPage) + Send + Sync + 'static) {
         let cluster = self.cluster.clone();
-        let asked_before = self.node.lists.count();
+        let requested_before = self.node.lists.count();
         self.node.lists.answer(move |number, request| {
             let mut answer = cluster.list(request);
-            if number - asked_before != n {
+            if number - requested_before != n {
                 return Ok(answer);
             }
             if n == 0 {
@@ -179,11 +179,11 @@ async fn receipt_must_match_requested_transaction() {
     for (words, lie) in lies {
         scene.lie_in_receipts(lie);
         let refused = scene.reader.receipt(VAULT, 2, by_id).await;
-        scene.assert_refused(&before, refused, words);
+        scene.assert_rejected(&before, refused, words);
     }
     // A server cannot substitute another transaction, whether requested by index or by ID.
     scene.lie_in_receipts(|receipt| receipt.index = 0);
-    scene.assert_refused(&before, scene.receipt(2, 1).await, "proof for the transaction");
+    scene.assert_rejected(&before, scene.receipt(2, 1).await, "proof for the transaction");
     scene.cluster.serve(&scene.node);
     assert_eq!(scene.receipt(2, 1).await.unwrap().proved.transaction, wanted);
 }
@@ -198,14 +198,14 @@ async fn receipt_from_forked_log_is_rejected() {
         forked.commit(&[entity("config", b"{}")]);
     }
     let honest = std::mem::replace(&mut *scene.cluster.vault.lock(), forked);
-    scene.assert_refused(
+    scene.assert_rejected(
         &before,
         scene.receipt(1, 0).await,
         "FORK detected in the log of vault 7/9",
     );
-    scene.assert_refused(&before, scene.reader.extend_checkpoint(VAULT).await, "FORK");
+    scene.assert_rejected(&before, scene.reader.extend_checkpoint(VAULT).await, "FORK");
     let list = scene.list(everything()).await;
-    scene.assert_refused(&before, list, "FORK");
+    scene.assert_rejected(&before, list, "FORK");
     *scene.cluster.vault.lock() = honest;
     scene.receipt(1, 0).await.unwrap();
 }
@@ -228,9 +228,9 @@ async fn checkpoint_is_stored_only_if_consistent() {
     };
     let extend = || scene.reader.extend_checkpoint(VAULT);
     lie(|answer| answer.path.clear());
-    scene.assert_refused(&before, extend().await, "FORK");
+    scene.assert_rejected(&before, extend().await, "FORK");
     lie(|answer| answer.path.push(Digest::ZERO.into()));
-    scene.assert_refused(&before, extend().await, "FORK");
+    scene.assert_rejected(&before, extend().await, "FORK");
     lie(|answer| answer.note.as_mut().unwrap()[40] ^= 1);
     assert!(extend().await.unwrap_err().is_verification_failure());
     lie(|answer| answer.note = None);
@@ -248,7 +248,7 @@ async fn checkpoint_is_stored_only_if_consistent() {
         let note = Some(note.clone());
         Ok(v1::GetConsistencyProofResponse { from_size: 4, to_size: 4, path: Vec::new(), note })
     });
-    scene.assert_refused(&before, extend().await, "it has 4 blocks, but 5 are already known");
+    scene.assert_rejected(&before, extend().await, "it has 4 blocks, but 5 are already known");
 }
 
 #[tokio::test]
@@ -306,17 +306,17 @@ async fn historical_read_must_match_requested_height() {
     let of_newest = scene.cluster.vault.lock().read_at(&keys, None, Some(4));
     let (items, values) = (of_newest.items.clone(), of_newest.items.clone());
     lie(Box::new(move |read| *read = of_newest.clone()));
-    scene.assert_refused(&before, read(2).await, "block header has height 3, expected 2");
+    scene.assert_rejected(&before, read(2).await, "block header has height 3, expected 2");
     lie(Box::new(move |read| read.items.clone_from(&items)));
-    scene.assert_refused(&before, read(2).await, "proof of key 0");
+    scene.assert_rejected(&before, read(2).await, "proof of key 0");
     lie(Box::new(move |read| read.items[0].value.clone_from(&values[0].value)));
-    scene.assert_refused(
+    scene.assert_rejected(
         &before,
         read(2).await,
         "value of key 0 does not match its committed hash",
     );
     lie(Box::new(|read| read.items[0].value = None));
-    scene.assert_refused(&before, read(2).await, "key 0 is present but has no value");
+    scene.assert_rejected(&before, read(2).await, "key 0 is present but has no value");
     scene.cluster.serve(&scene.node);
     read(2).await.unwrap();
 }
@@ -396,7 +396,7 @@ async fn list_rejects_incomplete_or_forged_pages() {
     ];
     for (number, words, lie) in lies {
         scene.lie_in_page(number, lie);
-        scene.assert_refused(&before, scene.list(everything()).await, words);
+        scene.assert_rejected(&before, scene.list(everything()).await, words);
     }
     // A later page from another height.
     let height = VerifiedOptions::at_height(3);
@@ -404,7 +404,7 @@ async fn list_rejects_incomplete_or_forged_pages() {
     let mut pages = scene.reader.verified_list(VAULT, everything(), 2, height).unwrap();
     pages.next_page().await.unwrap();
     let refused = pages.next_page().await;
-    scene.assert_refused(&before, refused, "invalid list proof: computed root does not match");
+    scene.assert_rejected(&before, refused, "invalid list proof: computed root does not match");
     // After an honest response the same list continues.
     scene.cluster.serve(&scene.node);
     assert_eq!(names(&pages.next_page().await.unwrap().unwrap()), ["c", "config"]);
@@ -473,7 +473,7 @@ async fn key_history_is_verified_back_to_creation() {
             Ok(cluster.answer(&v1::VerifiedGetRequest { at_height, ..request.clone() }))
         });
         let refused = scene.reader.key_history(VAULT, &key, 100, latest).await;
-        scene.assert_refused(&before, refused, &format!("block header has height {shown}"));
+        scene.assert_rejected(&before, refused, &format!("block header has height {shown}"));
     }
     let cluster = scene.cluster.clone();
     scene.node.verified.answer(move |_, request| match request.at_height {

@@ -105,11 +105,11 @@ impl Scene {
     }
 
     /// Asserts that a read fails with an error containing `words`, and that nothing is stored.
-    async fn assert_refused(&self, words: &str) -> VerificationError {
-        self.assert_refused_by(&self.reader, words).await
+    async fn assert_rejected(&self, words: &str) -> VerificationError {
+        self.assert_rejected_by(&self.reader, words).await
     }
 
-    async fn assert_refused_by(&self, reader: &Client, words: &str) -> VerificationError {
+    async fn assert_rejected_by(&self, reader: &Client, words: &str) -> VerificationError {
         let before = remembered(self.state.path());
         let read = reader.verified_get(VAULT, &[key()], VerifiedOptions::default()).await;
         let error = read.expect_err("a forged response must be rejected");
@@ -123,7 +123,7 @@ impl Scene {
     }
 
     /// Makes the server honest again, and asserts that its response is accepted.
-    async fn assert_truth_is_believed(&self, value: &[u8]) {
+    async fn assert_truth_is_trusted(&self, value: &[u8]) {
         self.cluster.serve(&self.node);
         assert_eq!(self.read().await.unwrap().into_single_value().unwrap(), value);
     }
@@ -148,15 +148,15 @@ async fn read_rejects_stale_value_under_new_checkpoint() {
         (read.block.header, read.block.header_path) = (header, header_path.clone());
         read.items.clone_from(&items);
     });
-    scene.assert_refused("block header has height 1, expected 2").await;
+    scene.assert_rejected("block header has height 1, expected 2").await;
     // The new block with the old key proof, and the new proof with the old value.
     let items = stale.items.clone();
     scene.lie(move |read| read.items.clone_from(&items));
-    scene.assert_refused("proof of key 0: computed root does not match the state root").await;
+    scene.assert_rejected("proof of key 0: computed root does not match the state root").await;
     let value = stale.items[0].value.clone();
     scene.lie(move |read| read.items[0].value.clone_from(&value));
-    scene.assert_refused("value of key 0 does not match its committed hash").await;
-    scene.assert_truth_is_believed(b"new").await;
+    scene.assert_rejected("value of key 0 does not match its committed hash").await;
+    scene.assert_truth_is_trusted(b"new").await;
 }
 
 #[tokio::test]
@@ -166,11 +166,11 @@ async fn read_rejects_checkpoint_rollback() {
     scene.cluster.vault.lock().commit(&set(b"new"));
     scene.read().await.unwrap();
     scene.repeat(&old);
-    scene.assert_refused("it has 2 blocks, but 3 are already known").await;
+    scene.assert_rejected("it has 2 blocks, but 3 are already known").await;
     // A second client with the same state directory also knows the newer checkpoint.
     let later = reader(&scene.address, scene.state.path(), &scene.trust).await;
-    scene.assert_refused_by(&later, "it has 2 blocks, but 3 are already known").await;
-    scene.assert_truth_is_believed(b"new").await;
+    scene.assert_rejected_by(&later, "it has 2 blocks, but 3 are already known").await;
+    scene.assert_truth_is_trusted(b"new").await;
 }
 
 #[tokio::test]
@@ -180,7 +180,7 @@ async fn read_rejects_checkpoint_below_min_height() {
     let error = scene.reader.verified_get(VAULT, &[key()], wanted).await.unwrap_err();
     assert!(error.to_string().contains("ends at height 1, below the minimum height 5"), "{error}");
     assert!(error.is_verification_failure());
-    scene.assert_truth_is_believed(b"{}").await;
+    scene.assert_truth_is_trusted(b"{}").await;
 }
 
 #[tokio::test]
@@ -193,16 +193,16 @@ async fn read_rejects_proof_from_other_vault() {
     scene.repeat(&foreign);
     let log =
         "checkpoint belongs to log test.ledger/ns/7/vault/8/0, expected test.ledger/ns/7/vault/9/0";
-    scene.assert_refused(log).await;
+    scene.assert_rejected(log).await;
     let block = foreign.block.clone();
     scene.lie(move |read| {
         (read.block.header, read.block.header_path) = (block.header, block.header_path.clone());
     });
-    scene.assert_refused("block header belongs to vault 7/8").await;
+    scene.assert_rejected("block header belongs to vault 7/8").await;
     let items = foreign.items.clone();
     scene.lie(move |read| read.items.clone_from(&items));
-    scene.assert_refused("proof of key 0: computed root does not match the state root").await;
-    scene.assert_truth_is_believed(b"{}").await;
+    scene.assert_rejected("proof of key 0: computed root does not match the state root").await;
+    scene.assert_truth_is_trusted(b"{}").await;
 }
 
 #[tokio::test]
@@ -220,10 +220,10 @@ async fn read_rejects_other_cluster_or_log_epoch() {
     *scene.cluster.vault.lock() = vault(Origin { domain: "new.ledger".to_owned(), ..mine.clone() });
     let log =
         "checkpoint belongs to log new.ledger/ns/7/vault/9/0, expected test.ledger/ns/7/vault/9/0";
-    scene.assert_refused(log).await;
+    scene.assert_rejected(log).await;
     // A log of another epoch, which may have lost blocks, is also rejected.
     *scene.cluster.vault.lock() = vault(Origin { log_epoch: 1, ..mine.clone() });
-    scene.assert_refused("log epoch is 1, not 0: history may have been lost").await;
+    scene.assert_rejected("log epoch is 1, not 0: history may have been lost").await;
     // Metadata from another cluster is also rejected by a client that has to fetch it.
     *scene.cluster.system.lock() = {
         let mut system = Log::new(VaultRef::SYSTEM);
@@ -231,7 +231,7 @@ async fn read_rejects_other_cluster_or_log_epoch() {
         system
     };
     let later = reader(&scene.address, scene.state.path(), &scene.trust).await;
-    scene.assert_refused_by(&later, "checkpoint belongs to log new.ledger/ns/0/vault/0/0").await;
+    scene.assert_rejected_by(&later, "checkpoint belongs to log new.ledger/ns/0/vault/0/0").await;
 }
 
 fn evidence_of(error: VerificationError) -> std::path::PathBuf {
@@ -256,7 +256,7 @@ async fn fork_is_rejected_and_evidence_is_saved() {
     let honest = std::mem::replace(&mut *scene.cluster.vault.lock(), history(&[]));
     for values in [&[&b"two"[..]][..], &[b"two", b"three", b"four"]] {
         *scene.cluster.vault.lock() = history(values);
-        let error = scene.assert_refused("FORK detected in the log of vault 7/9").await;
+        let error = scene.assert_rejected("FORK detected in the log of vault 7/9").await;
         let [first, second] = convicting(&evidence_of(error), &scene.trust);
         assert_eq!((first.size, second.size), (3, 2 + values.len() as u64));
         assert_eq!(first.origin, second.origin);
@@ -264,10 +264,10 @@ async fn fork_is_rejected_and_evidence_is_saved() {
         assert_ne!(second.root, first.root);
     }
     scene.lie(|read| read.block.consistency = None);
-    scene.assert_refused("missing consistency proof from size 3").await;
+    scene.assert_rejected("missing consistency proof from size 3").await;
     *scene.cluster.vault.lock() = honest;
     scene.cluster.vault.lock().commit(&set(b"honest"));
-    scene.assert_truth_is_believed(b"honest").await;
+    scene.assert_truth_is_trusted(b"honest").await;
 }
 
 #[tokio::test]
@@ -277,8 +277,8 @@ async fn split_view_is_provable_from_both_clients_checkpoints() {
     let (left, right) = (Scene::of_one().await, Scene::of_one().await);
     left.cluster.vault.lock().commit(&set(b"left"));
     right.cluster.vault.lock().commit(&set(b"right"));
-    left.assert_truth_is_believed(b"left").await;
-    right.assert_truth_is_believed(b"right").await;
+    left.assert_truth_is_trusted(b"left").await;
+    right.assert_truth_is_trusted(b"right").await;
     let notes = [&left, &right].map(|scene| known(scene.state.path(), VAULT));
     assert_eq!((&notes[0].origin, notes[0].size), (&notes[1].origin, notes[1].size));
     assert_ne!(notes[0].root, notes[1].root);
@@ -290,7 +290,7 @@ async fn split_view_is_provable_from_both_clients_checkpoints() {
     // As soon as one client is shown the other's history, it detects the fork.
     let other = right.honest(Some(3));
     left.repeat(&other);
-    left.assert_refused("FORK detected in the log of vault 7/9").await;
+    left.assert_rejected("FORK detected in the log of vault 7/9").await;
 }
 
 #[tokio::test]
@@ -331,11 +331,11 @@ async fn read_rejects_forged_absence() {
             read.items[0].value = None;
             forge(&mut read.items[0].proof);
         });
-        scene.assert_refused(words).await;
+        scene.assert_rejected(words).await;
     }
     scene.lie(|read| read.items.clear());
-    scene.assert_refused("response has 0 keys, but 1 were requested").await;
-    scene.assert_truth_is_believed(b"{}").await;
+    scene.assert_rejected("response has 0 keys, but 1 were requested").await;
+    scene.assert_truth_is_trusted(b"{}").await;
 }
 
 #[tokio::test]
@@ -377,9 +377,9 @@ async fn read_rejects_forged_vault_absence() {
     };
     scene.lie_about(asks_for_vault.clone(), move |read| read.items.clone_from(&absent));
     let later = reader(&scene.address, scene.state.path(), &scene.trust).await;
-    scene.assert_refused_by(&later, "proof of key 0").await;
+    scene.assert_rejected_by(&later, "proof of key 0").await;
     scene.lie_about(asks_for_vault, |read| read.items[0].value = None);
-    scene.assert_refused_by(&later, "key 0 is present but has no value").await;
+    scene.assert_rejected_by(&later, "key 0 is present but has no value").await;
 }
 
 #[tokio::test]
@@ -400,7 +400,7 @@ async fn threshold_is_not_met_by_one_byzantine_cosigner() {
     ];
     for (cosigned_by, why) in lines {
         signers(cosigned_by);
-        let error = scene.assert_refused(too_few).await;
+        let error = scene.assert_rejected(too_few).await;
         assert!(error.to_string().ends_with(why), "`{error}` does not end with `{why}`");
     }
     signers(&[]);
@@ -408,17 +408,17 @@ async fn threshold_is_not_met_by_one_byzantine_cosigner() {
     for number in [9, 1] {
         let line = node_key_of(number).cosign(&checkpoint, "n2", now());
         scene.lie(move |read| sign_again(read, |note| note.signatures.push(line.clone())));
-        scene.assert_refused(too_few).await;
+        scene.assert_rejected(too_few).await;
     }
     // Log signatures have no timestamp, so they never count.
     let lines = [2, 3].map(|number| node_key_of(number).sign_log(&checkpoint));
     scene.lie(move |read| sign_again(read, |note| note.signatures.extend(lines.clone())));
-    scene.assert_refused(too_few).await;
+    scene.assert_rejected(too_few).await;
     // An invalid signature of a known key invalidates the note, however many valid ones there are.
     signers(&[(2, 0), (3, 0)]);
     scene.lie(|read| sign_again(read, |note| note.signatures[2].signature[20] ^= 1));
-    scene.assert_refused("invalid signature from known key test.ledger/node/n2").await;
-    scene.assert_truth_is_believed(b"{}").await;
+    scene.assert_rejected("invalid signature from known key test.ledger/node/n2").await;
+    scene.assert_truth_is_trusted(b"{}").await;
 }
 
 #[tokio::test]
@@ -430,7 +430,7 @@ async fn metadata_signed_below_threshold_is_rejected() {
     alone.serve(&scene.node);
     let later = reader(&scene.address, scene.state.path(), &scene.trust).await;
     let too_few = "checkpoint is not trusted: too few valid cosignatures: got 1, need 2";
-    scene.assert_refused_by(&later, too_few).await;
+    scene.assert_rejected_by(&later, too_few).await;
     // With an accomplice, the attack meets the threshold of two and succeeds.
     alone.system.lock().cosigned_by = vec![(3, 0)];
     let state = tempfile::tempdir().unwrap();
@@ -448,7 +448,7 @@ async fn new_client_rejects_old_cosignatures() {
     for (age, counted) in [(10_000, 0), (700, 0)] {
         scene.cluster.vault.lock().cosigned_by = vec![(1, age), (2, age), (3, age)];
         let words = format!("too few valid cosignatures: got {counted}, need 2");
-        scene.assert_refused_by(&newcomer, &words).await;
+        scene.assert_rejected_by(&newcomer, &words).await;
     }
     scene.cluster.vault.lock().cosigned_by = vec![(1, 500), (2, 500)];
     let believed = newcomer.verified_get(VAULT, &[key()], VerifiedOptions::default()).await;

@@ -39,7 +39,7 @@ impl Scene {
     }
 
     /// The error from resolving `acme` if the node responds with this proof.
-    async fn refusal_of(&self, proof: &VerifiedRead) -> String {
+    async fn rejection_of(&self, proof: &VerifiedRead) -> String {
         let package = proof.encode();
         self.node.verified.answer(move |_, _| {
             Ok(v1::VerifiedGetResponse { package: package.clone(), height: 0 })
@@ -69,13 +69,13 @@ async fn name_lookup_proves_presence_and_absence() {
 #[tokio::test]
 async fn name_lookup_rejects_forged_mappings() {
     let scene = Scene::new().await;
-    let said = scene.refusal_of(&scene.proof_of("rival")).await;
+    let said = scene.rejection_of(&scene.proof_of("rival")).await;
     assert!(said.contains("proof of key 0"), "{said}");
     let mut forged = scene.proof_of("acme");
     forged.items[0].value = Some(NamespaceNameEntity { id: RIVAL }.encode());
-    assert!(scene.refusal_of(&forged).await.contains("does not match its committed hash"));
+    assert!(scene.rejection_of(&forged).await.contains("does not match its committed hash"));
     forged.items[0].value = None;
-    assert!(scene.refusal_of(&forged).await.contains("is present but has no value"));
+    assert!(scene.rejection_of(&forged).await.contains("is present but has no value"));
 }
 
 #[tokio::test]
@@ -85,7 +85,7 @@ async fn name_lookup_rejects_replay_after_name_reuse() {
     assert_eq!(scene.client.verified_namespace_id("acme").await.unwrap(), ACME);
     scene.cluster.name_namespace(RIVAL, "acme");
     assert_eq!(scene.client.verified_namespace_id("acme").await.unwrap(), RIVAL);
-    assert!(scene.refusal_of(&old).await.contains("it has 4 blocks, but 5 are already known"));
+    assert!(scene.rejection_of(&old).await.contains("it has 4 blocks, but 5 are already known"));
 
     // Against a client without a stored checkpoint: replay the old block under the current checkpoint.
     let scene = Scene::new().await;
@@ -93,5 +93,5 @@ async fn name_lookup_rejects_replay_after_name_reuse() {
     scene.cluster.name_namespace(RIVAL, "acme");
     let key = [StateKey::entity(&namespace_name_key("acme"))];
     let past = scene.cluster.system.lock().read_at(&key, Some(height), None);
-    assert!(scene.refusal_of(&past).await.contains("block header has height 3, expected 4"));
+    assert!(scene.rejection_of(&past).await.contains("block header has height 3, expected 4"));
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::support::{
-    Node, VAULT, config, connect, refusal, rejected, set, start, streamed, streamed_refusal,
+    Node, VAULT, config, connect, refusal, rejected, set, start, streamed, streamed_rejection,
     written,
 };
 use ledger_client::{Client, ClientError, PipelineOptions, RejectionCode};
@@ -52,7 +52,7 @@ async fn pipeline_follows_leader_hint() {
     let hint = leader_address.clone();
     follower.streamed.answer(move |_, _| {
         let reported = [("leader_address", hint.as_str()), ("group", "3")];
-        Ok(streamed_refusal(Code::Unavailable, "NOT_LEADER", &reported))
+        Ok(streamed_rejection(Code::Unavailable, "NOT_LEADER", &reported))
     });
     leader.streamed.answer(|_, message| Ok(streamed(written(number_of(message)))));
     let client = connect(&[&follower_address]).await;
@@ -102,7 +102,7 @@ async fn first_write_ends_with(
 /// After a failed stream, a timeout or an unknown outcome, the write is resent unchanged.
 #[tokio::test]
 async fn pipeline_retries_with_same_idempotency_key() {
-    let unknown = || Ok(streamed_refusal(Code::Unknown, "OUTCOME_UNKNOWN", &[]));
+    let unknown = || Ok(streamed_rejection(Code::Unknown, "OUTCOME_UNKNOWN", &[]));
     let broken = || Err(Status::unavailable("gone"));
     let drained = || Err(refusal(Code::Unavailable, "DRAINING", &[], None));
     let outcomes = [
@@ -122,10 +122,10 @@ async fn pipeline_retries_with_same_idempotency_key() {
 #[tokio::test]
 async fn pipeline_reports_unknown_outcome_for_failed_condition_on_retry() {
     use v1::WriteErrorCode::{AlreadyCommitted, KeyExists};
-    let unknown = || Ok(streamed_refusal(Code::Unknown, "OUTCOME_UNKNOWN", &[]));
+    let unknown = || Ok(streamed_rejection(Code::Unknown, "OUTCOME_UNKNOWN", &[]));
     let broken = || Err(Status::unavailable("gone"));
     let drained = || Err(refusal(Code::Unavailable, "DRAINING", &[], None));
-    let leaderless = || Ok(streamed_refusal(Code::Unavailable, "NO_LEADER", &[]));
+    let leaderless = || Ok(streamed_rejection(Code::Unavailable, "NO_LEADER", &[]));
     let is_unknown = |outcome: Result<_, ClientError>| outcome.unwrap_err().outcome_unknown();
     assert!(is_unknown(first_write_ends_with(unknown, rejected(KeyExists)).await.0));
     assert!(is_unknown(first_write_ends_with(broken, rejected(KeyExists)).await.0));
@@ -174,7 +174,7 @@ async fn pipeline_completes_in_flight_writes_after_drop() {
     let (node, address) = start().await;
     *node.streamed.delay.lock() = Duration::from_millis(50);
     node.streamed.answer(|number, _| match number {
-        0 => Ok(streamed_refusal(Code::Unavailable, "NO_LEADER", &[])),
+        0 => Ok(streamed_rejection(Code::Unavailable, "NO_LEADER", &[])),
         _ => Ok(streamed(written(9))),
     });
     let client = connect(&[&address]).await;
@@ -232,7 +232,7 @@ async fn concurrent_writes_switch_to_shared_stream() {
 async fn streamed_write_falls_back_to_unary_when_stream_is_rejected() {
     for refusal in [Status::unimplemented("no route"), Status::resource_exhausted("no stream")] {
         let (node, address) = start().await;
-        *node.stream_refusal.lock() = Some(refusal);
+        *node.stream_rejection.lock() = Some(refusal);
         node.writes.answer(|_, _| Ok(written(7)));
         let mut config = config(&[&address]);
         config.stream_writes_from = 1;

@@ -111,7 +111,7 @@ pub struct Node {
     /// Streams of writes opened so far.
     pub streams_opened: AtomicUsize,
     /// If set, write streams are rejected with this status.
-    pub stream_refusal: Mutex<Option<Status>>,
+    pub stream_rejection: Mutex<Option<Status>>,
 }
 
 /// Responds to the messages of a stream as scripted, until a response is an error.
@@ -148,7 +148,7 @@ pub fn streamed(answer: v1::WriteResponse) -> Option<v1::WriteStreamResponse> {
 }
 
 /// An error for one write of a stream, which stays open.
-pub fn streamed_refusal(
+pub fn streamed_rejection(
     code: Code,
     reason: &str,
     metadata: &[(&str, &str)],
@@ -319,7 +319,7 @@ impl Ledger for Node {
         request: Request<Streaming<v1::WriteStreamRequest>>,
     ) -> Result<Response<Self::WriteStreamStream>, Status> {
         self.streams_opened.fetch_add(1, Ordering::SeqCst);
-        if let Some(refusal) = self.stream_refusal.lock().clone() {
+        if let Some(refusal) = self.stream_rejection.lock().clone() {
             return Err(refusal);
         }
         let inbound = request.into_inner();

@@ -19,7 +19,7 @@ pub const PROMISE_BYTES_MAX: usize = 8 * 1024;
 
 const VERSION: u8 = 1;
 /// Minimum encoded size of an initial member: a one-byte name and address, and no zone.
-const FOUNDER_BYTES_MIN: usize = 2 + 1 + 16 + 32 + 2 + 1 + 2;
+const INITIAL_MEMBER_BYTES_MIN: usize = 2 + 1 + 16 + 32 + 2 + 1 + 2;
 
 /// An initial member of the cluster, or a candidate during bootstrap.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -146,7 +146,7 @@ impl GenesisPromise {
         let founded_at_ns = reader.u64("founding time")?;
         let domain = reader.text_u16("cluster domain", NAME_BYTES_MAX)?.to_owned();
         let count = usize::from(reader.u8("founder count")?);
-        let limits = (FOUNDERS_MAX, FOUNDER_BYTES_MIN);
+        let limits = (FOUNDERS_MAX, INITIAL_MEMBER_BYTES_MIN);
         let founders = reader.list("founder count", count, limits, |reader| {
             Ok(Founder {
                 name: reader.text_u16("founder name", NAME_BYTES_MAX)?.to_owned(),

@@ -239,7 +239,7 @@ fn the_descriptor_is_always_a_neighbour_on_the_left() {
 
 #[test]
 #[ignore = "make test-all"]
-fn absence_between_leaves_that_are_no_neighbours_is_refused() {
+fn absence_between_leaves_that_are_no_neighbours_is_rejected() {
     let mut state = forty();
     let keys = state.keys();
     let mut cases = Vec::new();
@@ -258,7 +258,7 @@ fn absence_between_leaves_that_are_no_neighbours_is_refused() {
 
 #[test]
 #[ignore = "make test-all"]
-fn absence_beyond_an_end_that_is_not_the_end_is_refused() {
+fn absence_beyond_an_end_that_is_not_the_end_is_rejected() {
     let mut state = forty();
     let keys = state.keys();
     let mut cases = Vec::new();
@@ -274,7 +274,7 @@ fn absence_beyond_an_end_that_is_not_the_end_is_refused() {
 
 #[test]
 #[ignore = "make test-all"]
-fn absence_of_a_present_key_by_its_own_leaf_is_refused() {
+fn absence_of_a_present_key_by_its_own_leaf_is_rejected() {
     let mut state = forty();
     let keys = state.keys();
     let mut cases = Vec::new();
@@ -311,7 +311,7 @@ fn leaf(proof: &mut ics23::ExistenceProof) -> &mut LeafOp {
 
 #[test]
 #[ignore = "make test-all"]
-fn a_branch_posing_as_a_leaf_and_a_leaf_as_a_branch_are_refused() {
+fn a_branch_posing_as_a_leaf_and_a_leaf_as_a_branch_are_rejected() {
     let mut state = forty();
     let (root, key) = (state.root(), state.keys()[9].clone());
     let honest = state.existence(&key);
@@ -353,7 +353,7 @@ fn spec_with_plain_keys() -> Vec<u8> {
 
 #[test]
 #[ignore = "make test-all"]
-fn a_keys_tail_posing_as_a_key_is_refused_because_leaves_hash_keys() {
+fn a_keys_tail_posing_as_a_key_is_rejected_because_leaves_hash_keys() {
     // The key's owner appends a length and the key to be forged. If leaves contain plain keys, the front of the key
     // moves into the leaf's prefix, and the root then contains a key that was never set: both checkers accept it. The
     // record stays the same, which is all that a grant needs.
@@ -401,7 +401,7 @@ fn a_keys_tail_posing_as_a_key_is_refused_because_leaves_hash_keys() {
 
 #[test]
 #[ignore = "make test-all"]
-fn two_records_under_one_root_are_believed_by_ics23_and_refused_by_ours() {
+fn two_records_under_one_root_are_trusted_by_ics23_and_rejected_by_ours() {
     // A root built for this purpose, with a leaf of the same key on both sides. This is why the export is only for
     // other verifiers, not for clients of the ledger.
     let key = StateKey::entity("grant");
@@ -438,7 +438,7 @@ fn two_records_under_one_root_are_believed_by_ics23_and_refused_by_ours() {
 
 #[test]
 #[ignore = "make test-all"]
-fn every_changed_byte_of_a_key_record_or_step_is_refused() {
+fn every_changed_byte_of_a_key_record_or_step_is_rejected() {
     let mut state = forty();
     let key = state.keys()[9].clone();
     let absent = [&key[..], &[0]].concat();

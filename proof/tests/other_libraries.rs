@@ -113,7 +113,7 @@ struct ConsistencyClaim {
 }
 
 /// Corrupted variants of a Merkle path: extended, doubled, with a flipped bit, or with a hash removed.
-fn damaged_paths(path: &[Digest]) -> Vec<Vec<Digest>> {
+fn corrupt_paths(path: &[Digest]) -> Vec<Vec<Digest>> {
     let mut all = vec![[path, &[Digest([7; 32])]].concat(), [path, path].concat()];
     for place in 0..path.len() {
         let mut flipped = path.to_vec();
@@ -143,7 +143,7 @@ fn inclusion_claims(tree: &Tree) -> Vec<InclusionClaim> {
         claims.push(InclusionClaim { leaf, ..honest.clone() });
         let sizes = (size.saturating_sub(8)..=size + 8).filter(|other| *other <= LEAVES_MAX);
         claims.extend(sizes.map(|size| InclusionClaim { size, ..honest.clone() }));
-        let damaged = damaged_paths(&honest.path).into_iter();
+        let damaged = corrupt_paths(&honest.path).into_iter();
         claims.extend(damaged.map(|path| InclusionClaim { path, ..honest.clone() }));
     }
     claims
@@ -157,7 +157,7 @@ fn consistency_claims(tree: &Tree) -> Vec<ConsistencyClaim> {
             let (old_root, root) = (tree.roots[old], tree.roots[new]);
             let honest = ConsistencyClaim { old, new, old_root, root, path };
             if (old * 31 + new) % 17 == 0 {
-                let damaged = damaged_paths(&honest.path).into_iter();
+                let damaged = corrupt_paths(&honest.path).into_iter();
                 claims.extend(damaged.map(|path| ConsistencyClaim { path, ..honest.clone() }));
                 let (old_root, root) = (honest.root, honest.old_root);
                 claims.push(ConsistencyClaim { old_root, ..honest.clone() });

@@ -43,7 +43,7 @@ use serde_json::{Value, json};
 type Damage<'a, T> = (&'static str, &'a dyn Fn(&mut T));
 
 /// A named mutation of the pages of a list.
-type ListDamage = (&'static str, fn(&mut Vec<ListProof>));
+type ListCorruption = (&'static str, fn(&mut Vec<ListProof>));
 
 /// Compares or writes `vectors/<name>.json` and passes each vector to `check`, whose result must match the expected
 /// one.
@@ -86,7 +86,12 @@ fn list(digests: &[Digest]) -> Value {
 }
 
 /// The honest bytes, followed by corrupted variants that must be rejected.
-fn with_damage(name: &str, honest: &[u8], expect: Value, damage: &[(&str, Vec<u8>)]) -> Vec<Value> {
+fn with_corruption(
+    name: &str,
+    honest: &[u8],
+    expect: Value,
+    damage: &[(&str, Vec<u8>)],
+) -> Vec<Value> {
     let mut vectors = vec![json!({"name": name, "hex": hex::encode(honest), "expect": expect})];
     let generic = [
         ("cut short", honest[..honest.len() - 1].to_vec()),
@@ -195,7 +200,7 @@ fn transaction() {
                 changed(&honest, 1 + 16 + 2 + 2 + names + dedup_len + 8 + 8 + 3, 200)
             }),
         ];
-        vectors.extend(with_damage(name, &honest, say(&transaction, &honest), &damage));
+        vectors.extend(with_corruption(name, &honest, say(&transaction, &honest), &damage));
     }
     golden("transaction", vectors, |vector| {
         let bytes = bytes(vector, "hex");
@@ -237,7 +242,7 @@ fn header() {
             ("an unknown flag", changed(&honest, 111, 2)),
             ("a reserved byte", changed(&honest, 199, 1)),
         ];
-        vectors.extend(with_damage(name, &honest, say_header(&header), &damage));
+        vectors.extend(with_corruption(name, &honest, say_header(&header), &damage));
     }
     golden("header", vectors, |vector| {
         refused(BlockHeader::decode(&bytes(vector, "hex")), |header| say_header(&header))
@@ -265,7 +270,7 @@ fn record() {
     };
     let honest = record.encode();
     let damage = [("another version", changed(&honest, 0, 0))];
-    let vectors = with_damage("record", &honest, say(&record), &damage);
+    let vectors = with_corruption("record", &honest, say(&record), &damage);
     golden("record", vectors, |vector| {
         refused(Record::decode(&bytes(vector, "hex")), |record| say(&record))
     });
@@ -284,7 +289,7 @@ fn record() {
     };
     let honest = descriptor.encode();
     let damage = [("another version", changed(&honest, 0, 2))];
-    let vectors = with_damage("descriptor", &honest, say(&descriptor), &damage);
+    let vectors = with_corruption("descriptor", &honest, say(&descriptor), &damage);
     golden("descriptor", vectors, |vector| {
         refused(Descriptor::decode(&bytes(vector, "hex")), |descriptor| say(&descriptor))
     });
@@ -466,7 +471,7 @@ fn key_proof() {
         };
         let name = format!("{key:?}");
         vectors.push(vector(&name, key.as_bytes(), &proof, expect));
-        for (damage, damaged) in damaged_proofs(&proof) {
+        for (damage, damaged) in corrupt_proofs(&proof) {
             vectors.push(vector(&format!("{name}: {damage}"), key.as_bytes(), &damaged, "refused"));
         }
         let bit = proof.path.last().unwrap().0;
@@ -511,7 +516,7 @@ fn key_proofs_beside_an_unknown_kind() -> Vec<Value> {
     cases.map(vector).to_vec()
 }
 
-fn damaged_proofs(proof: &KeyProof) -> Vec<(&'static str, KeyProof)> {
+fn corrupt_proofs(proof: &KeyProof) -> Vec<(&'static str, KeyProof)> {
     let with = |change: fn(&mut KeyProof)| {
         let mut damaged = proof.clone();
         change(&mut damaged);
@@ -569,7 +574,7 @@ fn list_proof() {
             vectors.push(list_vector(&name, &root, asked, &encoded(&pages), json!(expect)));
         }
     }
-    vectors.extend(refused_lists(&mut vault));
+    vectors.extend(rejected_lists(&mut vault));
     let mut vault = vault_with_an_unknown_kind();
     let (pages, expect) =
         (vault.list(&UNKNOWN_KIND[..1], 1000), json!([hex::encode(UNKNOWN_KIND)]));
@@ -585,7 +590,7 @@ fn list_proof() {
     });
 }
 
-fn refused_lists(vault: &mut crate::fixture::Vault) -> Vec<Value> {
+fn rejected_lists(vault: &mut crate::fixture::Vault) -> Vec<Value> {
     let root = vault.tree.root();
     let prefix = StateKey::resource_prefix("document:1", Some("viewer"));
     let mut vectors = Vec::new();
@@ -608,7 +613,7 @@ fn refused_lists(vault: &mut crate::fixture::Vault) -> Vec<Value> {
     add("a later page that begins too early", &[run(&keys[..2]), run(&keys)]);
     add("a later page that adds nothing", &[run(&keys[..1]), run(&keys[..1]), run(&keys)]);
     for pages in [vault.list(&prefix, 1000), vault.list(&prefix, 1)] {
-        for (name, damage) in damaged_lists() {
+        for (name, damage) in corrupt_lists() {
             let mut damaged = pages.clone();
             damage(&mut damaged);
             if damaged != pages {
@@ -657,7 +662,7 @@ fn refused_lists(vault: &mut crate::fixture::Vault) -> Vec<Value> {
 }
 
 /// Changes of a whole list and of a paged one; a change that does not apply has no effect.
-fn damaged_lists() -> Vec<ListDamage> {
+fn corrupt_lists() -> Vec<ListCorruption> {
     fn page(pages: &mut [ListProof], change: impl Fn(&mut PageProof)) {
         for page in pages {
             if let ListProof::Page(page) = page {
@@ -875,7 +880,7 @@ fn trust_bundle() {
             ("a name twice", with(|voters| voters[2].name = voters[0].name.clone())),
             ("a node twice", with(|voters| voters[1].node = voters[0].node)),
         ];
-        vectors.extend(with_damage(name, &honest, say(&bundle), &damage));
+        vectors.extend(with_corruption(name, &honest, say(&bundle), &damage));
     }
     // Decoders accept any sequence number; only the initial members ensure that the first bundle has number 1.
     let zeroth = TrustBundle { sequence: 0, ..bundle() };
@@ -988,7 +993,7 @@ fn system_entity() {
     let mut vectors = Vec::new();
     for (key, honest) in entities() {
         let damage = [("another version", changed(&honest, 0, 2))];
-        for mut vector in with_damage(key, &honest, json!("holds"), &damage) {
+        for mut vector in with_corruption(key, &honest, json!("holds"), &damage) {
             vector["key"] = json!(key);
             vectors.push(vector);
         }
@@ -1152,7 +1157,7 @@ fn verified_list() {
     let fewer = vault.verified_list(&team, 1);
     add("a page left out", latest(), &team, pages(&fewer.0, &fewer.1[1..]), no());
     add("of another prefix", latest(), &team, pages(&other.0, &other.1), no());
-    for (name, change) in damaged_first_pages() {
+    for (name, change) in corrupt_first_pages() {
         let mut damaged = first.clone();
         change(&mut damaged);
         add(name, latest(), &team, pages(&damaged, &later), no());
@@ -1164,7 +1169,7 @@ fn verified_list() {
 }
 
 /// Mutations of the first page of a list.
-fn damaged_first_pages() -> [Damage<'static, VerifiedList>; 6] {
+fn corrupt_first_pages() -> [Damage<'static, VerifiedList>; 6] {
     [
         ("another value", &|list| list.page.values[0] = b"two".to_vec()),
         ("values swapped", &|list| list.page.values.swap(0, 1)),

@@ -14,7 +14,7 @@ use ledger_types::access::{AccessScope, Permission};
 use crate::convert::ids::access_scope;
 pub use codec::{
     BoundedCodec, BoundedDecoder, BytesEncoder, EncodedCodec, TOO_MANY_ELEMENTS, UNKNOWN_FIELD,
-    decoded_bytes, refused_messages,
+    decoded_bytes, rejected_messages,
 };
 pub use elements::{BoundedMessage, ElementError, RAFT_MESSAGE, Shape, count_elements};
 

@@ -54,7 +54,7 @@ use splits::find_split;
 /// Largest replication factor.
 pub const REPLICATION_FACTOR_MAX: usize = 7;
 /// Maximum number of blockers that a plan lists. One failed zone can block every shard.
-const OBSTACLES_MAX: usize = 64;
+const BLOCKERS_MAX: usize = 64;
 
 /// Settings of the planner.
 #[derive(Clone, PartialEq, Eq, Debug)]

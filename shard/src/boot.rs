@@ -75,7 +75,7 @@ pub fn load(store: &Store, node: NodeId) -> Result<Boot, BootError> {
     destruction::finish_marked(store)?;
     let installed = finish_marked(store)?;
     let shards = StoredShards::find(store)?;
-    truncate_damaged_logs(store, node, &shards.with_state)?;
+    truncate_corrupt_logs(store, node, &shards.with_state)?;
     let mut boot = Boot { orphans: shards.orphans, ..Boot::default() };
     for shard in shards.with_state {
         let head = match read_head(store, node, shard) {
@@ -104,7 +104,7 @@ pub fn load(store: &Store, node: NodeId) -> Result<Boot, BootError> {
 
 /// Resets unreadable logs of shards whose state is readable. Adjacent shards are handled together: a corrupt block may
 /// hold rows of several shards, and readers skip it only if a single range delete covers all of it.
-fn truncate_damaged_logs(store: &Store, node: NodeId, shards: &[ShardId]) -> Result<(), BootError> {
+fn truncate_corrupt_logs(store: &Store, node: NodeId, shards: &[ShardId]) -> Result<(), BootError> {
     let mut run: Vec<LostLog> = Vec::new();
     for &shard in shards {
         match lost_log(store, node, shard) {

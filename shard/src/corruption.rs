@@ -62,7 +62,7 @@ impl CorruptReplicas {
         if !line.is_stopped {
             self.stopped.fetch_add(1, Ordering::Release);
             self.metrics
-                .replicas_damaged
+                .replicas_corrupt
                 .fetch_add(u64::from(line.detail.is_none()), Ordering::Relaxed);
         }
         (line.is_stopped, line.detail) = (true, Some(detail.to_owned()));
@@ -88,7 +88,7 @@ impl CorruptReplicas {
             line.detail.replace(detail.to_owned()).is_some()
         };
         if !is_known {
-            self.metrics.replicas_damaged.fetch_add(1, Ordering::Relaxed);
+            self.metrics.replicas_corrupt.fetch_add(1, Ordering::Relaxed);
             warn!(shard = shard.0, detail, "rebuilding corrupt replica");
         }
         self.report(shard, false);
@@ -97,7 +97,7 @@ impl CorruptReplicas {
     /// Reports unreadable rows in a shard's log. The core still has the entries that it needs in memory.
     pub(crate) fn log_unreadable(&self, shard: ShardId, detail: &str) {
         warn!(shard = shard.0, detail, "resetting corrupt Raft log");
-        let _ = self.events.send(Event::Control(Input::LogDamaged { shard }));
+        let _ = self.events.send(Event::Control(Input::LogCorrupt { shard }));
     }
 
     /// Reports a corrupt replica to the core. The replica may not be running yet.
@@ -204,6 +204,6 @@ mod tests {
         damages.stopped(shard, "entry 10");
         assert!(damages.is_stopped(shard));
         let counted = damages.metrics.snapshot();
-        assert_eq!((counted.replicas_damaged, counted.replicas_rebuilt), (3, 1));
+        assert_eq!((counted.replicas_corrupt, counted.replicas_rebuilt), (3, 1));
     }
 }

@@ -106,7 +106,7 @@ impl ShardHandle {
             return completion(Err(Refusal::DiskFull));
         }
         let Some(permit) = self.shared.requests.take(command.len() + OVERHEAD_BYTES) else {
-            self.shared.metrics.refused_busy.fetch_add(1, Ordering::Relaxed);
+            self.shared.metrics.rejected_busy.fetch_add(1, Ordering::Relaxed);
             return completion(Err(Refusal::Busy));
         };
         self.shared.metrics.proposals.fetch_add(1, Ordering::Relaxed);
@@ -146,7 +146,7 @@ impl ShardHandle {
             return None;
         }
         let Some(permit) = self.shared.requests.take(OVERHEAD_BYTES) else {
-            self.shared.metrics.refused_busy.fetch_add(1, Ordering::Relaxed);
+            self.shared.metrics.rejected_busy.fetch_add(1, Ordering::Relaxed);
             completion(Err(Refusal::Busy));
             return None;
         };

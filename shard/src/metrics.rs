@@ -109,7 +109,7 @@ counters! {
         /// Linearizable reads that a leader lease confirmed.
         lease_reads: AtomicU64,
         /// Requests rejected because of the limit on bytes in flight.
-        refused_busy: AtomicU64,
+        rejected_busy: AtomicU64,
         /// Requests that the core rejected.
         refused: AtomicU64,
         messages_in: AtomicU64,
@@ -119,7 +119,7 @@ counters! {
         /// Raft messages dropped because of the limit on queued bytes.
         messages_dropped: AtomicU64,
         /// Rejected Raft messages, by reason: see [`MessageFault::NAMES`].
-        messages_refused: [AtomicU64; MessageFault::NAMES.len()],
+        messages_rejected: [AtomicU64; MessageFault::NAMES.len()],
         /// Snapshots created for other replicas.
         snapshots_created: AtomicU64,
         /// Snapshots that could not be created.
@@ -129,14 +129,14 @@ counters! {
         snapshots_installed: AtomicU64,
         snapshot_bytes_in: AtomicU64,
         /// Received snapshots that failed verification.
-        snapshots_refused: AtomicU64,
+        snapshots_rejected: AtomicU64,
         snapshot_install_ns: AtomicU64,
         log_truncations: AtomicU64,
         log_entries_truncated: AtomicU64,
         /// Hibernated shards that were opened.
         shards_opened: AtomicU64,
         /// Number of times that a replica was found corrupt by a read or by apply.
-        replicas_damaged: AtomicU64,
+        replicas_corrupt: AtomicU64,
         /// Number of rebuilds of corrupt replicas.
         replicas_rebuilt: AtomicU64,
         /// Replicas deleted because they were removed from their shards.

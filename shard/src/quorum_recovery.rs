@@ -101,7 +101,7 @@ impl RecoveringReplica<'_> {
                 Err(RecoveryError::Apply(detail)) => detail,
                 Err(error) => return Err(error),
             };
-            let damaged = self.damaged_vaults(replica, entries)?;
+            let damaged = self.corrupt_vaults(replica, entries)?;
             if damaged.is_empty() {
                 return Err(RecoveryError::Apply(detail));
             }
@@ -127,7 +127,7 @@ impl RecoveringReplica<'_> {
 
     /// Finds the vaults whose commands in these entries fail to apply; any row that they need may be corrupt. Returns
     /// an error if the entries also fail without them.
-    fn damaged_vaults(
+    fn corrupt_vaults(
         &self,
         replica: &ReplicaBoot,
         entries: &[LogEntry],

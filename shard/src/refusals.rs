@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use ledger_shard_core::refused_message::{MessageFault, RefusedMessage};
+use ledger_shard_core::refused_message::{MessageFault, RejectedMessage};
 
 use crate::metrics::Metrics;
 
@@ -22,9 +22,9 @@ impl Refusals {
     }
 
     /// Records the messages that a step rejected. `now_ms` is monotonic.
-    pub(crate) fn note(&mut self, refused: &[RefusedMessage], now_ms: u64) {
-        for RefusedMessage { shard, from, fault } in refused {
-            self.metrics.messages_refused[fault.number()].fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn note(&mut self, refused: &[RejectedMessage], now_ms: u64) {
+        for RejectedMessage { shard, from, fault } in refused {
+            self.metrics.messages_rejected[fault.number()].fetch_add(1, Ordering::Relaxed);
             // Replicas that have left a shard keep sending for a moment.
             let is_expected = *fault == MessageFault::UnknownPeer;
             let is_due =

@@ -22,7 +22,7 @@ use crate::store::{Store, StoreError};
 use crate::vault_blocks::{NotRepaired, VaultBlocks};
 
 /// Bytes read between two pauses.
-const PIECE_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 /// Bytes charged for seeking to a range, so that many small vaults are also read slowly.
 const RANGE_BYTES: u64 = 4 << 10;
 /// Bytes charged for each shard, so that a pass over thousands of empty shards is not a continuous load.
@@ -62,7 +62,7 @@ impl Scrub<'_> {
     /// Scrubs repeatedly until the node shuts down.
     pub(crate) fn run(&self) {
         let (mut seen, mut rebuilt, mut rested, mut misses) = (0, 0, Duration::ZERO, 0);
-        let mut are_own_rows_damaged = false;
+        let mut are_own_rows_corrupt = false;
         while !(self.wait)(POLL_INTERVAL) {
             misses = if self.store.is_flush_missing() { misses + 1 } else { 0 };
             if misses > FLUSH_MISSES_MAX {
@@ -70,7 +70,7 @@ impl Scrub<'_> {
             }
             rested += POLL_INTERVAL;
             let counted = self.metrics.snapshot();
-            let found = counted.replicas_damaged;
+            let found = counted.replicas_corrupt;
             let rate = match found > seen {
                 true => URGENT_BYTES_PER_SECOND,
                 false if rested >= SCRUB_PASS_INTERVAL => self.bytes_per_second,
@@ -80,7 +80,7 @@ impl Scrub<'_> {
                 (seen, rested) = (found, Duration::ZERO);
                 // Node-local rows cannot be repaired, so they are reported only once.
                 self.pass(rate).and_then(|()| {
-                    are_own_rows_damaged = are_own_rows_damaged || self.own_rows(rate)?;
+                    are_own_rows_corrupt = are_own_rows_corrupt || self.own_rows(rate)?;
                     Ok(())
                 })
             } else if counted.replicas_rebuilt > rebuilt {
@@ -207,7 +207,7 @@ impl Scrub<'_> {
     ) -> Result<Result<(), StoreError>, Shutdown> {
         let (mut next, to) = (Some(keys.0), keys.1);
         while let Some(from) = next {
-            let bytes = match read_piece(self.store, family, &from..&to, PIECE_BYTES) {
+            let bytes = match read_piece(self.store, family, &from..&to, CHUNK_BYTES) {
                 Ok((bytes, rest)) => {
                     next = rest;
                     bytes
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
     use crate::abort_process;
     use crate::reads::StoreView;
-    use crate::tests::damage::{damage, damage_value};
+    use crate::tests::damage::{corrupt_value, damage};
     use crate::tests::{new_store, open_store};
 
     const RATE: u64 = 1 << 20;
@@ -327,7 +327,7 @@ mod tests {
         store.flush(&[Family::Vaults]).unwrap();
         drop(store);
         for vault in [waiting, gone] {
-            damage_value(directory.path(), Family::Vaults, &large(vault)[..32]);
+            corrupt_value(directory.path(), Family::Vaults, &large(vault)[..32]);
         }
         let store = open_store(directory.path());
         with_scrub(&store, |scrub| {

@@ -146,7 +146,7 @@ impl Blocks {
     fn may_repeat(&self) -> bool {
         self.node.as_ref().is_some_and(|(network, node)| {
             let handles = network.handles.lock().unwrap();
-            handles.get(node).is_some_and(|handle| handle.metrics().replicas_damaged > 0)
+            handles.get(node).is_some_and(|handle| handle.metrics().replicas_corrupt > 0)
         })
     }
 }

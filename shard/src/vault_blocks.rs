@@ -35,7 +35,7 @@ const END: &[u8] = &[u8::MAX; 32];
 /// Length of the longest keys, which are those of the shards' tables.
 const KEY_BYTES: usize = 1 + 8 + VaultRef::LEN;
 /// Bytes read at a time.
-const PIECE_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 /// Rows rewritten per batch. All other writes on the node are blocked meanwhile.
 const BATCH_ROWS: usize = 64;
 /// Delay before a block is emptied, and interval between checks for views of older rows. Much longer than any read
@@ -81,7 +81,7 @@ impl VaultBlocks<'_> {
     pub(crate) fn read(&self, from: &[u8]) -> Result<(u64, Option<Vec<u8>>), Vec<u8>> {
         let (mut bytes, mut rest, mut at) = (0, None, from.to_vec());
         let read = self.scan(from, &mut |key, value| {
-            if bytes >= PIECE_BYTES {
+            if bytes >= CHUNK_BYTES {
                 rest = Some(key.to_vec());
                 return false;
             }

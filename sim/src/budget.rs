@@ -62,7 +62,7 @@ impl World {
     }
 
     /// True if this row may be corrupted now.
-    pub(crate) fn may_damage(&self, place: usize, family: Family, key: &[u8]) -> bool {
+    pub(crate) fn may_corrupt(&self, place: usize, family: Family, key: &[u8]) -> bool {
         let (shard, part) = self.part_at(place, family, key);
         let Some(plan) = self.plan_of(shard) else {
             // Corrupt leftovers of a removed shard could fail a node that restarts before deleting them.
@@ -74,7 +74,7 @@ impl World {
         let is_member = plan.members.contains_key(&place)
             && !plan.is_lost(place)
             && !self.has_left(place, shard);
-        let parts = self.damaged_parts(place);
+        let parts = self.corrupt_parts(place);
         let is_other = |one: &(ShardId, Part)| one.0 == shard && one.1 != part;
         // A replica without log and state cannot be repaired, and its node is replaced.
         let costs_node = part == Part::Node
@@ -210,7 +210,7 @@ impl World {
         if !self.nodes[place].disk.is_damaged() {
             return false;
         }
-        let parts = self.damaged_parts(place);
+        let parts = self.corrupt_parts(place);
         let is_lost = |&(shard, part): &(ShardId, Part)| match part {
             Part::Node => true,
             Part::Log => parts.contains(&(shard, Part::State)) || self.lacks_state(place, shard),
@@ -225,7 +225,7 @@ impl World {
         let process = node.process.as_ref();
         let is_known = process.is_some_and(|process| process.damaged.contains_key(&shard));
         is_known
-            || self.has_damaged_state(place, shard)
+            || self.has_corrupt_state(place, shard)
             || marked_shards(&node.disk).contains(&shard)
             || boot::shard_row(&node.disk, shard).is_ok_and(|row| row.applied_index == 0)
     }
@@ -233,7 +233,7 @@ impl World {
     /// True if a replica may lack entries that it acknowledged.
     fn lacks_log(&self, place: usize, shard: ShardId) -> bool {
         let node = &self.nodes[place];
-        if node.disk.is_damaged() && self.damaged_parts(place).contains(&(shard, Part::Log)) {
+        if node.disk.is_damaged() && self.corrupt_parts(place).contains(&(shard, Part::Log)) {
             return true;
         }
         let promise = boot::stored_promise(&node.disk, shard);
@@ -259,7 +259,7 @@ impl World {
         }
         let learner = plan.learner.iter().map(|(place, _)| place);
         plan.members.keys().chain(learner).find_map(|&place| {
-            let parts = self.damaged_parts(place);
+            let parts = self.corrupt_parts(place);
             let part = parts.into_iter().find(|(damaged, _)| *damaged == shard);
             part.map(|part| format!("corruption on node {place} is not repaired: {part:?}"))
         })
@@ -296,11 +296,11 @@ mod tests {
     const NUMBER: usize = 1;
     const SHARD: ShardId = ShardId(1);
 
-    fn damage_log(world: &mut World, place: usize, shard: ShardId) {
+    fn corrupt_log(world: &mut World, place: usize, shard: ShardId) {
         world.nodes[place].disk.damage(Family::Raft, raft_hard_state_key(shard));
     }
 
-    fn damage_state(world: &mut World, place: usize, shard: ShardId) {
+    fn corrupt_state(world: &mut World, place: usize, shard: ShardId) {
         world.nodes[place].disk.damage(Family::Vaults, shard_row_key(shard));
     }
 
@@ -309,11 +309,11 @@ mod tests {
         type Harm = fn(&mut World, usize);
         let harms: [(&str, Harm); 3] = [
             ("another shard dooms its node", |world, place| {
-                damage_log(world, place, ShardId::SYSTEM);
-                damage_state(world, place, ShardId::SYSTEM);
+                corrupt_log(world, place, ShardId::SYSTEM);
+                corrupt_state(world, place, ShardId::SYSTEM);
                 assert!(world.is_doomed(place));
             }),
-            ("its log is damaged", |world, place| damage_log(world, place, SHARD)),
+            ("its log is damaged", |world, place| corrupt_log(world, place, SHARD)),
             ("it is being replaced", |world, place| {
                 let old = (place, world.plans[NUMBER].members[&place]);
                 let change = Change::Replace { old, new: ReplicaId(u64::MAX), place, lost: None };
@@ -326,9 +326,9 @@ mod tests {
             let &[first, second, _] = &members[..] else { panic!("three members: {members:?}") };
             harm(&mut world, first);
             let row = shard_row_key(SHARD);
-            assert!(world.may_damage(second, Family::Vaults, &row), "{why}, and one is intact");
-            damage_state(&mut world, second, SHARD);
-            assert!(!world.may_damage(first, Family::Vaults, &row), "{why}, but not yet gone");
+            assert!(world.may_corrupt(second, Family::Vaults, &row), "{why}, and one is intact");
+            corrupt_state(&mut world, second, SHARD);
+            assert!(!world.may_corrupt(first, Family::Vaults, &row), "{why}, but not yet gone");
         }
     }
 
@@ -351,7 +351,7 @@ mod tests {
         let members: Vec<usize> = world.plans[NUMBER].members.keys().copied().collect();
         let &[first, second, third] = &members[..] else { panic!("three members: {members:?}") };
         members.iter().for_each(|&place| world.nodes[place].disk.sync());
-        damage_state(&mut world, first, SHARD);
+        corrupt_state(&mut world, first, SHARD);
         append(&mut world, first);
         assert!(world.may_crash(first, 1), "two others are intact");
         world.nodes[third].is_lost = true;

@@ -21,7 +21,7 @@ pub(crate) enum Purpose {
     /// Forged messages.
     Hostile = 6,
     /// Vault moves.
-    HandOvers = 7,
+    VaultMoves = 7,
     /// The settings of quiescence.
     Quiescence = 8,
 }

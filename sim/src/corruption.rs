@@ -55,7 +55,7 @@ impl World {
         }
         process.damaged.insert(shard, false);
         let sleeps = process.hibernated.contains_key(&shard);
-        self.counts.damage_found += 1;
+        self.counts.corruption_found += 1;
         self.report(|| format!("node {place} shard {shard} is corrupt"));
         self.open(place, shard, false);
         let Some(process) = &mut self.nodes[place].process else { return };
@@ -97,7 +97,7 @@ impl World {
                 let process = self.nodes[place].process.as_mut().expect("it applies");
                 process.damaged.insert(shard, true);
                 process.inbox.push(Input::Damaged { shard, is_stopped: true });
-                self.counts.damage_found += 1;
+                self.counts.corruption_found += 1;
                 self.report(|| {
                     format!("node {place} shard {shard} failed to apply an entry: {fault}")
                 });
@@ -137,10 +137,10 @@ impl World {
         if self.nodes[place].process.is_none() || self.nodes[place].pauses > 0 {
             return;
         }
-        for (shard, part) in self.damaged_parts(place) {
+        for (shard, part) in self.corrupt_parts(place) {
             match part {
                 Part::State => self.unreadable(place, shard),
-                Part::Log => self.give(place, Input::LogDamaged { shard }),
+                Part::Log => self.give(place, Input::LogCorrupt { shard }),
                 Part::Node => {}
             }
         }
@@ -178,7 +178,7 @@ impl World {
     }
 
     /// The corrupt parts of a node's replicas.
-    pub(crate) fn damaged_parts(&self, place: usize) -> BTreeSet<(ShardId, Part)> {
+    pub(crate) fn corrupt_parts(&self, place: usize) -> BTreeSet<(ShardId, Part)> {
         let damaged = self.nodes[place].disk.damaged();
         damaged.map(|(family, key)| self.part_at(place, family, key)).collect()
     }
@@ -199,9 +199,9 @@ impl World {
     }
 
     /// True if a row of a replica's state is corrupt.
-    pub(crate) fn has_damaged_state(&self, place: usize, shard: ShardId) -> bool {
+    pub(crate) fn has_corrupt_state(&self, place: usize, shard: ShardId) -> bool {
         let disk = &self.nodes[place].disk;
-        disk.is_damaged() && self.damaged_parts(place).contains(&(shard, Part::State))
+        disk.is_damaged() && self.corrupt_parts(place).contains(&(shard, Part::State))
     }
 }
 

@@ -293,7 +293,7 @@ impl World {
         }
         for waiter in self.clients.forget_node(place) {
             if let Waiter::Setup { step } = waiter {
-                self.setup[step].is_asked = false;
+                self.setup[step].is_requested = false;
             }
         }
         self.report(|| format!("node {place} crashes"));
@@ -316,7 +316,7 @@ impl World {
         let Some((family, key)) = self.nodes[place].disk.any_row(families, pick / 3) else {
             return false;
         };
-        if self.nodes[place].is_lost || !self.may_damage(place, family, &key) {
+        if self.nodes[place].is_lost || !self.may_corrupt(place, family, &key) {
             return false;
         }
         let (shard, part) = self.part_at(place, family, &key);
@@ -332,13 +332,13 @@ impl World {
         assert!(self.nodes[place].disk.is_damaged(), "only a corrupt disk is discarded");
         // If one replica lost both its log and its state, the budget was checked before the second corruption.
         if !self.is_doomed(place) && !self.may_lose(place) {
-            let parts = self.damaged_parts(place);
+            let parts = self.corrupt_parts(place);
             self.fail(
                 "corruption stays within budget",
                 format!("node {place} is lost for {parts:?}"),
             );
         }
-        self.counts.disks_refused += 1;
+        self.counts.disks_rejected += 1;
         self.crash(place, 0);
         self.nodes[place].is_lost = true;
         let wait_us = match self.phase {

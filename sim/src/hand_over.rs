@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::release_vault::ReleaseVault;
-use ledger_shard_core::command::system::hand_over::HandOverEntity;
-use ledger_shard_core::command::system::{BeginHandOver, BeginRelocation, SystemCommand};
+use ledger_shard_core::command::system::hand_over::VaultMoveEntity;
+use ledger_shard_core::command::system::{BeginRelocation, BeginVaultMove, SystemCommand};
 use ledger_shard_core::effects::{CommittedEntries, Input};
 use ledger_shard_core::entry::{Command, EntryData, LogEntry};
 use ledger_shard_core::query;
@@ -49,7 +49,7 @@ const DEADLINE_MS: u64 = 5_000;
 pub(crate) type Owner = (ShardId, OwnerEpoch);
 
 /// The owners of all vaults, and the moves in progress.
-pub(crate) struct HandOvers {
+pub(crate) struct VaultMoves {
     is_on: bool,
     chance: Chance,
     /// The newest metadata seen on any replica of `_system`.
@@ -68,18 +68,18 @@ pub(crate) struct HandOvers {
     lines: BTreeMap<VaultRef, BTreeMap<ShardId, OwnedRow>>,
 }
 
-impl HandOvers {
+impl VaultMoves {
     /// If vaults are to move, changes the cluster: two shards are on the same nodes, and a third one is on any.
-    pub(crate) fn new(seed: u64, is_on: bool, swarm: &mut Swarm) -> HandOvers {
+    pub(crate) fn new(seed: u64, is_on: bool, swarm: &mut Swarm) -> VaultMoves {
         if is_on {
             let near = swarm.shards[1].clone();
             let far = swarm.shards.get(2).unwrap_or(&swarm.shards[0]).clone();
             swarm.shards.truncate(2);
             swarm.shards.extend([near, far]);
         }
-        HandOvers {
+        VaultMoves {
             is_on,
-            chance: Chance::new(seed, Purpose::HandOvers),
+            chance: Chance::new(seed, Purpose::VaultMoves),
             directory: Directory::default(),
             owners: BTreeMap::new(),
             commands: BTreeSet::new(),
@@ -198,7 +198,7 @@ impl World {
     /// True if a vault is moving and one of its two shards has another replica that is not intact. Each shard's budget
     /// counts only its own replicas, but the vault's rows pass through both.
     pub(crate) fn is_second_fault_of_moving(&self, place: usize) -> bool {
-        let HandOvers { directory, releasing, .. } = &self.hand_overs;
+        let VaultMoves { directory, releasing, .. } = &self.hand_overs;
         let records = directory.hand_overs.iter().filter(|one| releasing.contains(&one.id));
         let mut shards = records.flat_map(|one| [one.source, one.target]);
         shards.any(|shard| self.is_second_fault(place, Some(shard)))
@@ -230,7 +230,7 @@ impl World {
     }
 
     /// Takes the next step of every move, and begins others.
-    pub(crate) fn drive_hand_overs(&mut self) {
+    pub(crate) fn drive_vault_moves(&mut self) {
         if !self.hand_overs.is_on || self.phase == Phase::Setup {
             return;
         }
@@ -263,7 +263,7 @@ impl World {
             return;
         }
         let is_over =
-            |one: &&HandOverEntity| directory.hand_overs.iter().all(|other| other.id != one.id);
+            |one: &&VaultMoveEntity| directory.hand_overs.iter().all(|other| other.id != one.id);
         self.counts.hand_overs += before.hand_overs.iter().filter(is_over).count() as u64;
         self.hand_overs.directory = directory.clone();
         for (&vault, &owner) in &directory.owners {
@@ -314,7 +314,7 @@ impl World {
                 SystemCommand::BeginRelocation(begin)
             }
             false if !self.are_ready(source, target) => return,
-            false => SystemCommand::BeginHandOver(BeginHandOver { source, target, vaults }),
+            false => SystemCommand::BeginVaultMove(BeginVaultMove { source, target, vaults }),
         };
         self.report(|| format!("operator requests {command:?}"));
         self.propose_move(ShardId::SYSTEM, encoded_system(&command));

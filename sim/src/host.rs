@@ -5,7 +5,7 @@ use std::mem;
 
 use ledger_shard_core::boot::{ShardRowsError, is_without_state, lost_term};
 use ledger_shard_core::effects::{Effects, Input, ReplicaBoot, ReplicaStatus};
-use ledger_shard_core::refused_message::{MessageFault, RefusedMessage};
+use ledger_shard_core::refused_message::{MessageFault, RejectedMessage};
 use ledger_types::ShardId;
 
 use crate::boot;
@@ -93,7 +93,7 @@ impl World {
             self.send(place, message);
         }
         self.counts.refused += effects.refused.len() as u64;
-        let is_blamed = |one: &&RefusedMessage| one.fault != MessageFault::UnknownPeer;
+        let is_blamed = |one: &&RejectedMessage| one.fault != MessageFault::UnknownPeer;
         if let (true, Some(one)) = (self.hostile.is_honest, effects.refused.iter().find(is_blamed))
         {
             self.fail("valid messages are accepted", format!("node {place}: {one:?}"));
@@ -113,7 +113,7 @@ impl World {
             self.refused(reply.token, reply.refusal);
         }
         for answer in effects.reads.drain(..) {
-            self.read_answered(place, answer);
+            self.read_completed(place, answer);
         }
         self.queue_log(place, effects);
         self.queue_apply(place, effects);
@@ -283,7 +283,7 @@ fn needed_shard(input: &Input) -> Option<(ShardId, bool)> {
     match input {
         Input::Propose { shard, .. } | Input::Read { shard, .. } => Some((*shard, true)),
         Input::Message { message, .. } => Some((message.shard, false)),
-        Input::LogDamaged { shard } => Some((*shard, false)),
+        Input::LogCorrupt { shard } => Some((*shard, false)),
         Input::TransferLeader { shard, .. }
         | Input::GiveUpLead { shard, .. }
         | Input::ChangeMembers { shard, .. } => Some((*shard, false)),

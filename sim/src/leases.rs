@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ledger_shard_core::effects::{Input, ReadAnswer, Role, Token};
+use ledger_shard_core::effects::{Input, ReadResponse, Role, Token};
 use ledger_shard_core::lease::{Lease, LeaseRead, PublishedLease};
 use ledger_types::ShardId;
 
@@ -49,7 +49,7 @@ impl World {
         };
         self.leases_at(place).waiting.insert(token, (shard, read));
         if read.is_applied {
-            self.read_answered(place, ReadAnswer { token, result: Ok(read.index) });
+            self.read_completed(place, ReadResponse { token, result: Ok(read.index) });
         } else {
             self.counts.lease_reads_waited += 1;
             self.give(place, Input::AwaitApplied { shard, token, index: read.index });

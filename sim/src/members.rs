@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::world::World;
 
 /// Time of the first `_system` block, in Unix nanoseconds.
-const FOUNDED_AT_NS: u64 = 1_767_000_000_000_000_000;
+const BOOTSTRAPPED_AT_NS: u64 = 1_767_000_000_000_000_000;
 /// A learner at most this many entries behind the leader may become a voter.
 const CLOSE_ENTRIES: u64 = 10;
 
@@ -75,7 +75,7 @@ impl World {
             let mut rows = first_rows(&record);
             if shard == ShardId::SYSTEM {
                 let (index, term) = ReplicaBoot::FIRST;
-                let timestamp_ns = FOUNDED_AT_NS;
+                let timestamp_ns = BOOTSTRAPPED_AT_NS;
                 let position = EntryPosition { shard: shard.0, term, index, timestamp_ns };
                 rows.extend(genesis_rows(VaultRef::SYSTEM, FIRST_OWNER_EPOCH, position));
             }

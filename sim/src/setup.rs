@@ -22,7 +22,7 @@ pub(crate) struct Step {
     shard: ShardId,
     command: Vec<u8>,
     /// True while the command is in flight. It is resent if the outcome is unknown.
-    pub(crate) is_asked: bool,
+    pub(crate) is_requested: bool,
     pub(crate) is_done: bool,
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn steps(swarm: &Swarm, hands_over: bool) -> Vec<Step> {
 
 fn step(shard: ShardId, vault: VaultRef, kind: CommandKind, body: &[u8]) -> Step {
     let command = Command { kind: kind as u8, vault, owner_epoch: EPOCH, body }.encode();
-    Step { shard, command, is_asked: false, is_done: false }
+    Step { shard, command, is_requested: false, is_done: false }
 }
 
 /// The first entities of `_system`. It only has to know the vaults if they move.
@@ -107,22 +107,22 @@ fn vaults_of(shard: u64, count: u64) -> Vec<SystemCommand> {
 impl World {
     /// Sends the steps that are not done, one at a time per shard. True once all are.
     pub(crate) fn drive_setup(&mut self) -> bool {
-        let mut shards_asked = Vec::new();
+        let mut shards_requested = Vec::new();
         for number in 0..self.setup.len() {
             let step = &self.setup[number];
             let shard = step.shard;
-            if step.is_done || shards_asked.contains(&shard) {
+            if step.is_done || shards_requested.contains(&shard) {
                 continue;
             }
-            shards_asked.push(shard);
-            if step.is_asked {
+            shards_requested.push(shard);
+            if step.is_requested {
                 continue;
             }
             let Some(place) = self.leader_place(shard) else { continue };
             let command = step.command.clone();
             let token = self.clients.token(place, Waiter::Setup { step: number });
             let deadline_ms = self.nodes[place].clock.now(self.now).monotonic_ms + 1_000;
-            self.setup[number].is_asked = true;
+            self.setup[number].is_requested = true;
             self.give(place, Input::Propose { shard, token, command, deadline_ms });
         }
         self.setup.iter().all(|step| step.is_done)

@@ -104,7 +104,7 @@ impl World {
         let node = &mut self.nodes[place];
         let lies = self.options.sabotage == Some(Sabotage::WrongSnapshotRow);
         let cut = if fails { None } else { cut_rows(&node.disk, wanted, SnapshotId(id), lies) };
-        let is_damaged = cut.is_none() && !fails && self.has_damaged_state(place, wanted.shard);
+        let is_damaged = cut.is_none() && !fails && self.has_corrupt_state(place, wanted.shard);
         let node = &mut self.nodes[place];
         let manifest = cut.as_ref().map(|cut| Box::new(cut.manifest.clone()));
         let process = node.process.as_mut().expect("cuts of a running process");
@@ -307,7 +307,7 @@ impl World {
     /// Checks that the installed rows match the manifest and each other.
     fn check_installed(&mut self, place: usize, manifest: &SnapshotManifest, plan: &Plan) {
         // Vaults that were newer locally are kept, and one of their rows may be corrupt.
-        let is_damaged = !plan.left.is_empty() || self.has_damaged_state(place, manifest.shard);
+        let is_damaged = !plan.left.is_empty() || self.has_corrupt_state(place, manifest.shard);
         if self.options.is_blind || is_damaged {
             return;
         }

@@ -15,7 +15,7 @@ use ledger_shard_core::command::record_checkpoint::RecordCheckpoint;
 use ledger_shard_core::command::seal_vault::SealVault;
 use ledger_shard_core::command::system::{CreateNamespace, FIRST_OWNER_EPOCH, SystemCommand};
 use ledger_shard_core::command::{WriteCommand, WriteResult};
-use ledger_shard_core::effects::{Input, ReadAnswer, Refusal, Token};
+use ledger_shard_core::effects::{Input, ReadResponse, Refusal, Token};
 use ledger_shard_core::entry::Command;
 use ledger_shard_core::query::{self, QueryError};
 use ledger_shard_core::rows::{VaultRow, VaultStatus};
@@ -454,7 +454,7 @@ impl World {
                 (asked.state == State::Open && asked.attempt == attempt).then_some(request)
             }
             Some(Waiter::Setup { step }) => {
-                self.setup[step].is_asked = false;
+                self.setup[step].is_requested = false;
                 None
             }
             Some(Waiter::Nobody) => None,
@@ -530,7 +530,7 @@ impl World {
     }
 
     /// Handles the core's response to a read.
-    pub(crate) fn read_answered(&mut self, place: usize, answer: ReadAnswer) {
+    pub(crate) fn read_completed(&mut self, place: usize, answer: ReadResponse) {
         match answer.result {
             Ok(_) if !self.confirm_read(place, answer.token) => {
                 self.refused(answer.token, Refusal::NotLeader(None));

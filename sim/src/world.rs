@@ -15,7 +15,7 @@ use crate::clock::Micros;
 use crate::destruction::RemovedReplicas;
 use crate::faults::Repair;
 use crate::fingerprint::{self, Fingerprint};
-use crate::hand_over::HandOvers;
+use crate::hand_over::VaultMoves;
 use crate::hostile::MessageForger;
 use crate::invariants::Checker;
 use crate::members::ShardPlan;
@@ -180,7 +180,7 @@ pub(crate) struct World {
     pub(crate) disks: Chance,
     pub(crate) clients: Clients,
     pub(crate) setup: Vec<Step>,
-    pub(crate) hand_overs: HandOvers,
+    pub(crate) hand_overs: VaultMoves,
     pub(crate) checker: Checker,
     /// The highest index of each shard that any replica has applied.
     pub(crate) applied_max: BTreeMap<ShardId, u64>,
@@ -210,7 +210,7 @@ impl World {
         }
         let seed = options.seed;
         quiescence::draw(&options, &mut swarm);
-        let hand_overs = HandOvers::new(seed, options.hands_over, &mut swarm);
+        let hand_overs = VaultMoves::new(seed, options.hands_over, &mut swarm);
         let source = match given {
             Some(mut list) => {
                 list.reverse();
@@ -388,7 +388,7 @@ impl World {
         self.after(POLL_US, Event::Poll);
         self.drive_members();
         self.drive_resizes();
-        self.drive_hand_overs();
+        self.drive_vault_moves();
         self.drive_destructions();
         self.delete_left_over();
         self.drive_scrubs();

@@ -82,7 +82,7 @@ fn every_invariant_holds_over_many_seeds() {
         ("quiesced replicas are checked", counts.polls_quiesced, 30_000),
         ("all nodes are ready", counts.polls_all_ready, 2_000),
         ("expired entities are removed", counts.expired, 100),
-        ("corruption is detected", counts.damage_found, 100),
+        ("corruption is detected", counts.corruption_found, 100),
         ("replicas are repaired", counts.replicas_repaired, 50),
         ("logs lose entries", counts.logs_lost, 10),
         ("installations fail", counts.installs_failed, 10),

@@ -103,14 +103,14 @@ impl Api {
         let is_closed = message.is_closed;
         if is_closed && self.peers.local().credentials.lacks_join_secret() {
             let problem = "without a join secret, any node can join the cluster and read its data; set LEDGER_JOIN_SECRET_FILE first";
-            return Err(Failure::AccessRefused(problem.to_owned()));
+            return Err(Failure::AccessRejected(problem.to_owned()));
         }
         if is_closed && call.forwarder.is_none() && !stays_admin(&call.context, &identity).await {
             let who = identity.name();
             let problem = format!(
                 "enabling authorization would lock out {who}; grant it the role admin first"
             );
-            return Err(Failure::AccessRefused(problem));
+            return Err(Failure::AccessRejected(problem));
         }
         let command = SystemCommand::SetAccessMode(SetAccessMode { is_closed });
         let local = async |owner| {

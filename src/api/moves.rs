@@ -13,7 +13,7 @@ use ledger_proto::{method, v1};
 use ledger_router::VaultLookup;
 use ledger_router::planner::PlanBlocker;
 use ledger_shard::system::hand_over::HAND_OVER_VAULTS_MAX;
-use ledger_shard::system::{BeginHandOver, CloseShard, CreateSibling};
+use ledger_shard::system::{BeginVaultMove, CloseShard, CreateSibling};
 use ledger_shard::{SystemCommand, SystemRejection, SystemResult};
 use ledger_types::{OwnerEpoch, ShardId, VaultRef};
 use tonic::{Request, Response, Status};
@@ -169,7 +169,7 @@ impl Wanted {
             return relocation::begin(call, self, source, vaults, first_epoch).await;
         }
         let (target, access) = (self.shard, &call.context.signing.access);
-        let begin = BeginHandOver { source, target, vaults };
+        let begin = BeginVaultMove { source, target, vaults };
         let time_max = call.deadline.check()?.min(MOVE_TIMEOUT);
         let moved = match self.dry_run {
             true => vault_move::rehearse(access, &begin, self.pause_max)

@@ -385,7 +385,7 @@ impl ServiceRouter {
         }
         if is_members_only {
             caller.refusals().permission.inc();
-            return Err(Permit::refusal_of_non_member(caller));
+            return Err(Permit::rejection_of_non_member(caller));
         }
         let access = match self.api.access() {
             // Methods that need no permission are served even while the access table is unknown.

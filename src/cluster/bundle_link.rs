@@ -217,11 +217,12 @@ pub(super) async fn follow_at(
 /// Decodes the first bundle, and checks that it has exactly the initial members' keys and requires a majority of them.
 fn first_bundle(genesis: &GenesisPromise, bytes: &[u8]) -> Result<TrustBundle, BundleLinkError> {
     let bundle = TrustBundle::decode(bytes)?;
-    let is_founder = |key: &[u8; 32]| genesis.founders().iter().any(|one| one.public_key == *key);
+    let is_initial_member =
+        |key: &[u8; 32]| genesis.founders().iter().any(|one| one.public_key == *key);
     let count = genesis.founders().len();
     let is_first = bundle.sequence == 1
         && bundle.voters.len() == count
-        && bundle.voters.iter().all(|voter| is_founder(&voter.public_key))
+        && bundle.voters.iter().all(|voter| is_initial_member(&voter.public_key))
         && bundle.required(count) > count / 2;
     if is_first { Ok(bundle) } else { Err(BundleLinkError::OtherBundle { sequence: 1 }) }
 }

@@ -13,7 +13,7 @@ use ledger_proto::internal::{
 use ledger_router::{Directory, VaultLookup};
 use ledger_shard::system::FinishChange;
 use ledger_shard::system::hand_over::{
-    HandOverDecision, HandOverEntity, MovingVault, hand_over_key,
+    MovingVault, VaultMoveDecision, VaultMoveEntity, vault_move_key,
 };
 use ledger_shard::{
     AdoptVault, Command, CommandKind, FIRST_OWNER_EPOCH, InitVault, ReleaseVault, SealVault,
@@ -180,15 +180,15 @@ impl CommandService {
     async fn is_to_release(&self, shard: ShardId, command: &Command<'_>) -> bool {
         let record = self.access.directory.copy.vault_move(shard);
         let Some(bytes) = record else { return false };
-        HandOverEntity::decode(&bytes).is_ok_and(|record| is_to_release(&record, command))
-            && self.access.confirms(&hand_over_key(shard), &bytes).await
+        VaultMoveEntity::decode(&bytes).is_ok_and(|record| is_to_release(&record, command))
+            && self.access.confirms(&vault_move_key(shard), &bytes).await
     }
 }
 
 /// True if the move is undecided and includes the vault at this owner epoch.
-fn is_to_release(record: &HandOverEntity, command: &Command<'_>) -> bool {
+fn is_to_release(record: &VaultMoveEntity, command: &Command<'_>) -> bool {
     let (vault, owner_epoch) = (command.vault, command.owner_epoch);
-    record.decision == HandOverDecision::Open
+    record.decision == VaultMoveDecision::Open
         && record.vaults.contains(&MovingVault { vault, owner_epoch })
 }
 
@@ -255,21 +255,21 @@ mod tests {
             vault: VaultRef::new(1, number),
             owner_epoch: OwnerEpoch(epoch),
         };
-        let record = |decision| HandOverEntity {
+        let record = |decision| VaultMoveEntity {
             id: 1,
             source: ShardId(1),
             target: ShardId(2),
             vaults: vec![moving(1, 4), moving(3, 1)],
             decision,
         };
-        let may = |record: &HandOverEntity, MovingVault { vault, owner_epoch }| {
+        let may = |record: &VaultMoveEntity, MovingVault { vault, owner_epoch }| {
             let kind = CommandKind::ReleaseVault as u8;
             is_to_release(record, &Command { kind, vault, owner_epoch, body: &[] })
         };
-        let open = record(HandOverDecision::Open);
+        let open = record(VaultMoveDecision::Open);
         assert!(may(&open, moving(1, 4)) && may(&open, moving(3, 1)));
         assert!(!may(&open, moving(2, 4)), "nobody would adopt it");
         assert!(!may(&open, moving(1, 5)));
-        assert!(!may(&record(HandOverDecision::Source), moving(1, 4)), "its shard keeps it");
+        assert!(!may(&record(VaultMoveDecision::Source), moving(1, 4)), "its shard keeps it");
     }
 }

@@ -12,7 +12,7 @@ use ledger_router::planner::Neighbor;
 use ledger_shard::system::relocation::{
     RELOCATION_PREFIX, RELOCATIONS_MAX, RelocationEntity, RelocationStep, relocation_key,
 };
-use ledger_shard::system::{BeginHandOver, BeginRelocation, EndRelocation, SystemFault};
+use ledger_shard::system::{BeginRelocation, BeginVaultMove, EndRelocation, SystemFault};
 use ledger_shard::{QueryError, StateReader, SystemCommand, SystemResult};
 use ledger_types::{ShardId, VaultRef};
 use tokio::task::JoinSet;
@@ -116,7 +116,7 @@ async fn take_step(access: ClusterAccess, relocation: RelocationEntity) {
     }
 }
 
-async fn run_vault_move(access: &ClusterAccess, begin: BeginHandOver, pause_max: Duration) {
+async fn run_vault_move(access: &ClusterAccess, begin: BeginVaultMove, pause_max: Duration) {
     let (from, to) = (begin.source.0, begin.target.0);
     match move_vaults(access, begin, pause_max, VAULT_MOVE_TIMEOUT).await {
         Ok(outcome) if outcome.owner.0 == to => {

@@ -21,7 +21,7 @@ use super::{ClusterAccess, ConfirmedEntities};
 use crate::membership::{GenesisPromise, is_majority};
 
 /// Maximum number of members that are queried.
-const MEMBERS_ASKED_MAX: usize = 15;
+const MEMBERS_REQUESTED_MAX: usize = 15;
 /// Timeout for an unsigned read.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -161,7 +161,7 @@ fn addresses(access: &ClusterAccess) -> Vec<String> {
     let mut members = access.directory.members();
     members.retain(|member| member.id != access.identity.node);
     members.sort_by_key(|member| !has_replica(member.id));
-    members.iter().take(MEMBERS_ASKED_MAX).map(|member| member.address.clone()).collect()
+    members.iter().take(MEMBERS_REQUESTED_MAX).map(|member| member.address.clone()).collect()
 }
 
 /// True if a majority of these nodes returns this value from `_system`.

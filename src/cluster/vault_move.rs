@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ledger_proof::system_entity::SystemEntity;
-use ledger_shard::system::hand_over::{HAND_OVER_PREFIX, HandOverEntity, hand_over_key};
+use ledger_shard::system::hand_over::{VAULT_MOVE_PREFIX, VaultMoveEntity, vault_move_key};
 use ledger_shard::{Entity, EntityQuery, PageLimits, QueryError, StateReader};
 use ledger_types::limits::PAGE_BYTES_MAX;
 use ledger_types::{ShardId, VaultRef};
@@ -78,8 +78,8 @@ pub(super) fn recorded<T: SystemEntity>(
     records.collect::<Result<_, _>>().map_err(damaged)
 }
 
-fn vault_moves(reader: &StateReader) -> Result<Vec<HandOverEntity>, QueryError> {
-    recorded(reader, HAND_OVER_PREFIX)
+fn vault_moves(reader: &StateReader) -> Result<Vec<VaultMoveEntity>, QueryError> {
+    recorded(reader, VAULT_MOVE_PREFIX)
 }
 
 /// The source and target shards of all moves in the local replica of `_system`. Their membership must not change.
@@ -91,18 +91,18 @@ pub(super) fn involved_shards(reader: &StateReader) -> Result<BTreeSet<ShardId>,
 pub(super) fn recorded_of(
     reader: &StateReader,
     source: ShardId,
-) -> Result<Option<HandOverEntity>, QueryError> {
-    let entity = reader.entity(VaultRef::SYSTEM, &hand_over_key(source))?;
-    entity.map(|item| HandOverEntity::decode(&item.value)).transpose().map_err(damaged)
+) -> Result<Option<VaultMoveEntity>, QueryError> {
+    let entity = reader.entity(VaultRef::SYSTEM, &vault_move_key(source))?;
+    entity.map(|item| VaultMoveEntity::decode(&item.value)).transpose().map_err(damaged)
 }
 
 /// The number of vaults in a stalled move out of this shard, according to the local replica of `_system`; `None` if
 /// there is no stalled move. `now_ns` is Unix time.
 pub fn stalled_vaults(reader: &StateReader, source: ShardId, now_ns: u64) -> Option<usize> {
-    let entity = reader.entity(VaultRef::SYSTEM, &hand_over_key(source)).ok()??;
+    let entity = reader.entity(VaultRef::SYSTEM, &vault_move_key(source)).ok()??;
     let (changed, _) = reader.block_header(VaultRef::SYSTEM, entity.version).ok()?;
     let age = Duration::from_nanos(now_ns.saturating_sub(changed.timestamp_ns));
-    let record = HandOverEntity::decode(&entity.value).ok()?;
+    let record = VaultMoveEntity::decode(&entity.value).ok()?;
     (age >= STALL_TIME).then_some(record.vaults.len())
 }
 

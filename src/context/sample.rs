@@ -28,7 +28,7 @@ impl NodeSlot {
         set.read_counter(
             "ledger_messages_rejected_total",
             "Messages rejected before decoding because they have too many elements.",
-            ledger_proto::method::refused_messages(),
+            ledger_proto::method::rejected_messages(),
         );
         let shards = node.map(|node| node.shards.statuses()).unwrap_or_default();
         read_replicas(&set, &shards, node.map_or(0, |node| node.shards.now().wall_ns));

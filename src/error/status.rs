@@ -40,7 +40,7 @@ impl Failure {
                 (Code::FailedPrecondition, "FEATURE_LEVEL_UNKNOWN")
             }
             Failure::FeatureLevelTooLow => (Code::FailedPrecondition, "FEATURE_LEVEL_TOO_LOW"),
-            Failure::ChangeRefused(_) => (Code::FailedPrecondition, "CHANGE_REFUSED"),
+            Failure::ChangeRejected(_) => (Code::FailedPrecondition, "CHANGE_REFUSED"),
             Failure::NoSuchTransaction { .. } => (Code::NotFound, "TRANSACTION_NOT_FOUND"),
             Failure::UnknownService(_) => (Code::NotFound, "UNKNOWN_SERVICE"),
             Failure::NamespaceExists(_) => (Code::AlreadyExists, "NAMESPACE_EXISTS"),
@@ -66,7 +66,7 @@ impl Failure {
             }
             Failure::WrongClientSecret => (Code::PermissionDenied, "WRONG_CLIENT_SECRET"),
             Failure::NotPermitted { .. } => (Code::PermissionDenied, "NOT_PERMITTED"),
-            Failure::AccessRefused(_) => (Code::FailedPrecondition, "ACCESS_REFUSED"),
+            Failure::AccessRejected(_) => (Code::FailedPrecondition, "ACCESS_REFUSED"),
             Failure::Deadline => (Code::DeadlineExceeded, "DEADLINE_EXCEEDED"),
             Failure::HeightUnavailable { .. } => (Code::FailedPrecondition, "HEIGHT_UNAVAILABLE"),
             Failure::ContractMixed { .. } => (Code::FailedPrecondition, "SEQUENCE_CONTRACT_MIXED"),
@@ -197,7 +197,7 @@ impl Failure {
             Failure::FeatureLevelUnknown { level, nodes } => {
                 vec![("level", level.to_string()), ("nodes", nodes.clone())]
             }
-            Failure::ChangeRefused(refusal) => {
+            Failure::ChangeRejected(refusal) => {
                 let shard = refusal.shard().map(|shard| ("group", shard.to_string()));
                 let node = refusal.node().map(|node| ("node", node.to_string()));
                 let obstacle = ("obstacle", refusal.name().to_owned());
@@ -308,9 +308,9 @@ mod tests {
                 "FEATURE_LEVEL_UNKNOWN",
             ),
             (Failure::FeatureLevelTooLow, FailedPrecondition, "FEATURE_LEVEL_TOO_LOW"),
-            (Failure::ChangeRefused(PlanBlocker::LastNode), FailedPrecondition, "CHANGE_REFUSED"),
+            (Failure::ChangeRejected(PlanBlocker::LastNode), FailedPrecondition, "CHANGE_REFUSED"),
             (not_permitted, PermissionDenied, "NOT_PERMITTED"),
-            (Failure::AccessRefused("no".into()), FailedPrecondition, "ACCESS_REFUSED"),
+            (Failure::AccessRejected("no".into()), FailedPrecondition, "ACCESS_REFUSED"),
             (Failure::NamespaceExists("a".into()), AlreadyExists, "NAMESPACE_EXISTS"),
             (Failure::SystemNamespace, PermissionDenied, "SYSTEM_NAMESPACE"),
             (Failure::WrongShard { owner_epoch: None }, Unavailable, "WRONG_SHARD"),

@@ -114,8 +114,8 @@ impl Admission {
         if debt.is_zero() { Ok(()) } else { Err(debt) }
     }
 
-    fn count(&self, is_refused: bool) {
-        self.refused.fetch_add(is_refused.into(), Ordering::Relaxed);
+    fn count(&self, is_rejected: bool) {
+        self.refused.fetch_add(is_rejected.into(), Ordering::Relaxed);
     }
 
     /// Runs a closure on the namespace's token bucket. Returns `None` if there is no rate limit.

@@ -18,7 +18,7 @@ pub const ROW_ABANDONED: &[u8] = b"node/abandoned";
 /// Row of a [`MembershipRow`].
 pub const ROW_MEMBERSHIP: &[u8] = b"node/membership";
 /// Row that exists once an initial member has created its replica of `_system`.
-pub const ROW_FOUNDED: &[u8] = b"node/founded";
+pub const ROW_BOOTSTRAPPED: &[u8] = b"node/founded";
 /// Row that exists once other nodes have rejected the store permanently: a [`StoreRejection`].
 pub const ROW_STORE_REJECTION: &[u8] = b"node/turned-away";
 /// Row of the last known [`Voter`]s of the metadata shard.

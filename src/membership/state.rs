@@ -23,7 +23,7 @@ use super::promises::{
 };
 use super::proof::{Challenges, Credentials};
 use super::record::{
-    MembershipRow, NodeRows, ROW_ABANDONED, ROW_ADDRESSES, ROW_FEATURE_LEVEL, ROW_FOUNDED,
+    MembershipRow, NodeRows, ROW_ABANDONED, ROW_ADDRESSES, ROW_BOOTSTRAPPED, ROW_FEATURE_LEVEL,
     ROW_MEMBERSHIP, ROW_PROMISE, ROW_REGISTRATION, ROW_STORE_REJECTION, ROW_VOTERS, Registration,
     SeenBoots, StateError, StoreRejection, Voter, decode_addresses, decode_voters,
     encode_addresses, read_row,
@@ -95,7 +95,7 @@ pub struct PeerServices {
 struct MembershipState {
     standing: BootstrapState,
     membership: Option<MembershipRow>,
-    is_founding_done: bool,
+    is_bootstrap_done: bool,
     seen_cluster: Option<ClusterId>,
     boots: BTreeMap<StoreId, SeenBoots>,
     /// Voters of `_system`; empty until its local replica was read.
@@ -104,7 +104,7 @@ struct MembershipState {
     /// The last promise that this node abandoned.
     abandoned: Option<GenesisPromise>,
     /// When the proposer last requested the held promise.
-    asked_at: Option<Instant>,
+    requested_at: Option<Instant>,
 }
 
 /// A node's membership state, shared by the internal service, the transport and bootstrap.
@@ -141,7 +141,7 @@ impl PeerState {
         assert!(local.bootstrap_expect >= 1, "configuration requires at least one initial member");
         let inner = MembershipState {
             membership: read_row(&*rows, ROW_MEMBERSHIP, "membership", MembershipRow::decode)?,
-            is_founding_done: rows.meta(ROW_FOUNDED)?.is_some(),
+            is_bootstrap_done: rows.meta(ROW_BOOTSTRAPPED)?.is_some(),
             voters: read_row(&*rows, ROW_VOTERS, "voters", decode_voters)?.unwrap_or_default(),
             abandoned: read_row(&*rows, ROW_ABANDONED, "abandoned", GenesisPromise::decode)?,
             registration: read_row(&*rows, ROW_REGISTRATION, "registration", Registration::decode)?,
@@ -235,8 +235,8 @@ impl PeerState {
         let inner = self.inner.lock();
         let membership = inner.membership.as_ref()?;
         let genesis = &membership.genesis;
-        let is_founder = genesis.node_of(self.local.store) == Some(membership.node);
-        let founding = (is_founder && !inner.is_founding_done).then(|| genesis.clone());
+        let is_initial_member = genesis.node_of(self.local.store) == Some(membership.node);
+        let founding = (is_initial_member && !inner.is_bootstrap_done).then(|| genesis.clone());
         let identity = NodeIdentity {
             node: membership.node,
             name: self.local.name.clone(),
@@ -348,7 +348,7 @@ impl PeerState {
         let me = self.local.founder();
         let decided = decide_promise(&inner.standing, &me, expect, inner.seen_cluster, promise);
         if decided.is_ok() {
-            inner.asked_at = Some(Instant::now());
+            inner.requested_at = Some(Instant::now());
         }
         match decided {
             Ok(PromiseWrite::Nothing) => Ok(Ok(())),
@@ -390,8 +390,8 @@ impl PeerState {
     /// Records that this initial member has created its replica of `_system`, so that it never does so again.
     pub fn finish_bootstrap(&self) -> Result<(), StateError> {
         let mut inner = self.inner.lock();
-        self.put(ROW_FOUNDED, &[1])?;
-        inner.is_founding_done = true;
+        self.put(ROW_BOOTSTRAPPED, &[1])?;
+        inner.is_bootstrap_done = true;
         Ok(())
     }
 
@@ -463,7 +463,7 @@ impl PeerState {
 }
 
 /// An initial member as probes report it, without the zone.
-pub(crate) fn wire_founder(founder: &Founder) -> internal::Founder {
+pub(crate) fn wire_initial_member(founder: &Founder) -> internal::Founder {
     internal::Founder {
         name: founder.name.clone(),
         store_id: founder.store.0.to_vec(),

@@ -58,7 +58,7 @@ fn read_raft(set: &MetricSet, driver: &MetricsReading) {
         "ledger_raft_messages_rejected_total",
         "Raft messages rejected, by reason.",
         "reason",
-        MessageFault::NAMES.into_iter().zip(driver.messages_refused),
+        MessageFault::NAMES.into_iter().zip(driver.messages_rejected),
     );
     set.read_histogram(
         "ledger_raft_shards_per_sync",
@@ -92,7 +92,7 @@ fn read_state_machine(set: &MetricSet, driver: &MetricsReading) {
     set.read_counter(
         "ledger_requests_shed_total",
         "Requests shed at admission because too many bytes were in flight.",
-        driver.refused_busy,
+        driver.rejected_busy,
     );
     set.read_gauge(
         "ledger_apply_backlog_bytes",
@@ -107,7 +107,7 @@ fn read_state_machine(set: &MetricSet, driver: &MetricsReading) {
     set.read_counter(
         "ledger_replica_corruptions_total",
         "Times that a local replica's data could not be read or its log could not be applied.",
-        driver.replicas_damaged,
+        driver.replicas_corrupt,
     );
     set.read_counter(
         "ledger_replicas_rebuilt_total",
@@ -145,7 +145,7 @@ fn read_snapshots(set: &MetricSet, driver: &MetricsReading) {
     set.read_counter(
         "ledger_snapshots_rejected_total",
         "Received Raft snapshots that failed validation.",
-        driver.snapshots_refused,
+        driver.snapshots_rejected,
     );
     set.read_counter(
         "ledger_snapshot_sent_bytes_total",

@@ -20,12 +20,12 @@ pub struct ListenerMetrics {
     /// Bytes held by requests of clients and of nodes.
     pub request_bytes: [IntGauge; 2],
     /// Requests rejected before processing.
-    pub refusals: RefusalMetrics,
+    pub refusals: RejectionMetrics,
 }
 
 /// Counters of requests rejected before processing, by reason.
 #[derive(Clone, Debug)]
-pub struct RefusalMetrics {
+pub struct RejectionMetrics {
     /// Requests and responses that exceeded the memory limit.
     pub memory: IntCounter,
     /// Requests with too much metadata.
@@ -62,7 +62,7 @@ pub(super) fn register_listeners(set: &MetricSet) -> [ListenerMetrics; 2] {
         &["reason"],
     );
     let rejected = |reason: &str| rejected.with_label_values(&[reason]);
-    let refusals = RefusalMetrics {
+    let refusals = RejectionMetrics {
         memory: rejected("memory"),
         metadata: rejected("metadata"),
         late: rejected("timeout"),

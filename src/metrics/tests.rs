@@ -50,7 +50,7 @@ fn sample(shards: &[ReplicaStatus]) -> MetricSet {
         log_entries_truncated: 77,
         ..MetricsReading::default()
     };
-    driver.messages_refused[3] = 17;
+    driver.messages_rejected[3] = 17;
     driver.shards_per_sync[0] = 4;
     driver.shards_per_sync[2] = 5;
     let peers = PeerMetricsReading {

@@ -192,12 +192,12 @@ impl NodeParts {
         established: &NodeMembership,
         pass: &MemberPass,
     ) -> Result<MetadataCache, NodeError> {
-        let is_founding = established.founding.is_some();
+        let is_bootstrapping = established.founding.is_some();
         // A joining node does not know the mode yet, so it fails closed.
-        let is_enabled = was_authorization_enabled(&self.store)?.unwrap_or(!is_founding);
+        let is_enabled = was_authorization_enabled(&self.store)?.unwrap_or(!is_bootstrapping);
         let directory = directory.of_member(pass.clone(), is_enabled);
         // Authorization can only be enabled in a cluster with a join secret.
-        let was_away = !is_founding && !self.peers.local().credentials.lacks_join_secret();
+        let was_away = !is_bootstrapping && !self.peers.local().credentials.lacks_join_secret();
         Ok(if was_away { directory.of_returned() } else { directory })
     }
 

@@ -60,7 +60,7 @@ impl Permit {
     }
 
     /// The error for a caller that calls an internal method without a member token.
-    pub(crate) fn refusal_of_non_member(caller: &Caller) -> Failure {
+    pub(crate) fn rejection_of_non_member(caller: &Caller) -> Failure {
         refusal(caller.identity(), Permission::Member, None)
     }
 

@@ -33,7 +33,7 @@ use crate::membership::metrics::add;
 use crate::membership::promises::{BootstrapState, PromiseRejection};
 use crate::membership::proof::{Purpose, Statement};
 use crate::membership::record::SeenBoots;
-use crate::membership::state::{AuthenticatedPeer, OpenStream, wire_founder};
+use crate::membership::state::{AuthenticatedPeer, OpenStream, wire_initial_member};
 use crate::membership::{
     DirectoryStream, FRAME_MESSAGES_MAX, Founder, GenesisPromise, JoinRejection, JoiningNode,
     MESSAGE_BYTES_MAX, PeerServices, PeerState, StateError,
@@ -139,7 +139,7 @@ impl PeerService {
             }
         }
         let joined = serving.directory.join(joining).await;
-        let number = joined.map_err(|refusal| self.join_refusal(refusal))?;
+        let number = joined.map_err(|refusal| self.join_rejection(refusal))?;
         let own = self.state.established().expect("a serving node belongs to a cluster");
         Ok(Joined {
             node_id: number.0,
@@ -170,7 +170,7 @@ impl PeerService {
         Ok(JoiningNode { node: founder, has_join_secret, feature_level })
     }
 
-    fn join_refusal(&self, refusal: JoinRejection) -> Box<Refusal> {
+    fn join_rejection(&self, refusal: JoinRejection) -> Box<Refusal> {
         let reason = match &refusal {
             JoinRejection::NotLeader { .. } => RefusalReason::NotLeader,
             JoinRejection::NameTaken(_) => RefusalReason::NameTaken,
@@ -296,7 +296,7 @@ impl Peer for PeerService {
         };
         let response = ProbeResponse {
             cluster_id: peers::wire_cluster(cluster),
-            founder: Some(wire_founder(&local.founder())),
+            founder: Some(wire_initial_member(&local.founder())),
             bootstrap_expect: local.bootstrap_expect,
             promise,
             challenge: self.state.draw_challenge(),
@@ -426,7 +426,7 @@ impl InboundStream {
             };
             let Ok(Some(frame)) = next else { return };
             if let Err(refusal) = self.check(&frame) {
-                let refusal = Some(self.state.sign_refusal(*refusal, &self.peer));
+                let refusal = Some(self.state.sign_rejection(*refusal, &self.peer));
                 // Do not wait for a sender that does not read its replies.
                 let _ = self.replies.try_send(Ok(FrameReply { refusal, ..FrameReply::default() }));
                 return;

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 /// Maximum number of concurrent block requests.
 const IN_FLIGHT_MAX: usize = 32;
 /// Timeout for reading one block.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const RESPONSE_MAX: Duration = Duration::from_secs(20);
 
 /// A vault's chain as stored on one replica.
 #[derive(Debug, Default)]
@@ -109,7 +109,7 @@ async fn read_block(
         height,
     };
     let mut reads = ReadServiceClient::new(replica.channel()).max_decoding_message_size(64 << 20);
-    let answer = tokio::time::timeout(ANSWER_MAX, reads.get_block(request)).await;
+    let answer = tokio::time::timeout(RESPONSE_MAX, reads.get_block(request)).await;
     let answer = answer.map_err(|_| failed("timed out".to_owned()))?;
     let answer = answer.map_err(|status| failed(status.to_string()))?;
     let found = answer.into_inner().block.ok_or_else(|| failed("block not found".to_owned()))?;

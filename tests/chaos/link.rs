@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn link_refusal_closes_existing_and_new_connections() {
+    async fn link_rejection_closes_existing_and_new_connections() {
         let mut pair = Pair::open().await;
         pair.there.send_replace(Flow::Refuse);
         assert_eq!(pair.arrives(SOON).await.unwrap(), b"");

@@ -13,7 +13,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
 use super::command_line::Tool;
 use super::elastic_nodes::{SPEED, placed, wait_three_voters};
 use super::harness::*;
-use super::raw_call::{Line, ServerAnswer, frame};
+use super::raw_call::{Line, ServerResponse, frame};
 
 fn not_permitted() -> (Code, String) {
     (Code::PermissionDenied, "NOT_PERMITTED".to_owned())
@@ -52,7 +52,7 @@ fn protected_methods() -> Vec<(MethodDescriptor, &'static method::Rpc)> {
 
 pub(super) async fn refusal(line: &Line, rpc: &method::Rpc, body: Vec<u8>) -> Status {
     match line.call(rpc.path, frame(&body), &[], rpc.has_answer_stream).await {
-        Ok(ServerAnswer::Status(status)) => status,
+        Ok(ServerResponse::Status(status)) => status,
         _ => panic!("{} was not rejected", rpc.path),
     }
 }
@@ -217,7 +217,7 @@ async fn assert_writer_is_limited_to_its_vault(cluster: &Cluster, own: VaultRef,
         node.put_with_retry(own, "a", b"1").await;
         assert_eq!(node.read(own, "a").await.unwrap().as_deref(), Some(&b"1"[..]));
         let refused = node.put(other, "a", b"1").await;
-        assert_refused(refused, Code::PermissionDenied, "NOT_PERMITTED");
+        assert_rejected(refused, Code::PermissionDenied, "NOT_PERMITTED");
         let messages = [(1, own), (2, other)].map(|(correlation_id, vault)| {
             let write = Some(write_request(vault, vec![set("b", b"1")]));
             v1::WriteStreamRequest { correlation_id, write, timeout_ms: 0 }
@@ -233,7 +233,7 @@ async fn assert_writer_is_limited_to_its_vault(cluster: &Cluster, own: VaultRef,
         assert_eq!(refusals, [(2, "NOT_PERMITTED".to_owned())]);
         let [begin, _] = import_of(other, "import", 1, "", b"");
         let refused = node.ledger().import_bulk(tokio_stream::once(begin)).await;
-        assert_refused(refused, Code::PermissionDenied, "NOT_PERMITTED");
+        assert_rejected(refused, Code::PermissionDenied, "NOT_PERMITTED");
     }
 }
 

@@ -15,7 +15,8 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use super::harness::*;
 use super::raw_call::{self, Line};
 use attacker::{
-    Crowd, ELSEWHERE, GREETING, HeldBodies, PARTIAL_HTTP_REQUEST, UnreadAnswers, bomb, forged_token,
+    Crowd, ELSEWHERE, GREETING, HeldBodies, PARTIAL_HTTP_REQUEST, UnreadResponses, bomb,
+    forged_token,
 };
 use honest::HonestClient;
 
@@ -131,7 +132,7 @@ async fn unread_responses_have_bounded_memory() {
     let request = v1::BatchReadRequest { keys, ..about(vault) };
     let before = peak_bytes(server);
     let path = "/ledger.v1.ReadService/BatchRead";
-    let unread = UnreadAnswers::open(address, path, &request.encode_to_vec(), 100).await.unwrap();
+    let unread = UnreadResponses::open(address, path, &request.encode_to_vec(), 100).await.unwrap();
     assert!(!unread.bodies.is_empty());
     assert!(held_bytes(&cluster).await <= MEMORY);
     let grown = peak_bytes(server) - before;
@@ -154,7 +155,7 @@ async fn unread_relayed_streams_do_not_block_forwarded_requests() {
     let export = v1::ExportBulkRequest { consistency, ..about(vault) }.encode_to_vec();
     let address = cluster.servers[follower].spec().grpc_addr;
     let unread =
-        UnreadAnswers::open(address, "/ledger.v1.Ledger/ExportBulk", &export, 4).await.unwrap();
+        UnreadResponses::open(address, "/ledger.v1.Ledger/ExportBulk", &export, 4).await.unwrap();
     assert_eq!(unread.bodies.len(), 4, "{:?}", unread.refused);
     // Read as many bytes as the exports contain, so that they have time to fill their flow-control windows.
     let node = cluster.node(follower);
@@ -300,7 +301,8 @@ mod unread {
             ("ExportBulk", export.encode_to_vec(), "ledger_data_streams_open"),
         ] {
             let path = format!("/ledger.v1.Ledger/{method}");
-            let mut unread = UnreadAnswers::open(address, &path, &request, STREAMS).await.unwrap();
+            let mut unread =
+                UnreadResponses::open(address, &path, &request, STREAMS).await.unwrap();
             // The client is still connected and has read nothing.
             cluster.wait_metric(0, open, |open| open == 0.0).await;
             let grown = peak_bytes(server) - before;

@@ -13,7 +13,7 @@ const OPERATIONS_MAX: usize = 10_000;
 /// Asserts that the error has the limit's name, its value, and the request's value.
 #[track_caller]
 fn assert_limit<T>(answer: Result<T, Status>, limit: &str, max: usize, actual: usize) {
-    let status = assert_refused(answer, Code::InvalidArgument, "LIMIT_EXCEEDED");
+    let status = assert_rejected(answer, Code::InvalidArgument, "LIMIT_EXCEEDED");
     let facts = facts_of(&status);
     let reported = [&*facts["limit"], &*facts["max"], &*facts["actual"]];
     assert_eq!(reported, [limit, &max.to_string(), &actual.to_string()]);
@@ -41,7 +41,7 @@ async fn sizes_are_bounded(node: &Node, vault: VaultRef) {
     assert_limit(answer, "operations_max", OPERATIONS_MAX, OPERATIONS_MAX + 2);
     let values = (0..9).map(|number| set(&format!("k{number}"), &large[1..])).collect();
     let answer = node.send(write_request(vault, values)).await;
-    assert_refused(answer, Code::InvalidArgument, "REQUEST_TOO_LARGE");
+    assert_rejected(answer, Code::InvalidArgument, "REQUEST_TOO_LARGE");
     let keys = vec!["k".to_owned(); 1_001];
     let request = v1::BatchReadRequest { keys, ..about(vault) };
     assert_limit(node.reads().batch_read(request).await, "keys_per_read_max", 1_000, 1_001);
@@ -64,7 +64,7 @@ async fn text_is_checked(node: &Node, vault: VaultRef) {
     let expire = v1::Operation { op: Some(v1::operation::Op::ExpireEntity(expire)) };
     for operation in [nothing, expire] {
         let answer = node.send(write_request(vault, vec![operation])).await;
-        assert_refused(answer, Code::InvalidArgument, "INVALID_ARGUMENT");
+        assert_rejected(answer, Code::InvalidArgument, "INVALID_ARGUMENT");
     }
     assert_field(node.send(write_request(vault, Vec::new())).await, "operations");
 }
@@ -84,7 +84,7 @@ async fn ids_are_checked(node: &Node, vault: VaultRef) {
             node.reads().watch_blocks(watch).await.map(drop),
             node.ledger().verified_get(get).await.map(drop),
         ] {
-            assert_refused(answer, Code::NotFound, reason);
+            assert_rejected(answer, Code::NotFound, reason);
         }
     }
     let mut negative = write_request(vault, vec![set("k", b"")]);
@@ -94,7 +94,7 @@ async fn ids_are_checked(node: &Node, vault: VaultRef) {
     missing.namespace_id = None;
     assert_field(node.send(missing).await, "namespace_id");
     let system = write_request(VaultRef::SYSTEM, vec![set("k", b"")]);
-    assert_refused(node.send(system).await, Code::PermissionDenied, "SYSTEM_NAMESPACE");
+    assert_rejected(node.send(system).await, Code::PermissionDenied, "SYSTEM_NAMESPACE");
     let watch = v1::WatchBlocksRequest { start_height: 0, ..about(vault) };
     assert_field(node.reads().watch_blocks(watch).await, "start_height");
 }
@@ -107,7 +107,7 @@ async fn retries_are_recognised_by_their_key(node: &Node, vault: VaultRef) {
     }
     let mut both = write_request(vault, vec![set("k", b"")]);
     both.sequence = Some(1);
-    assert_refused(node.send(both).await, Code::InvalidArgument, "INVALID_ARGUMENT");
+    assert_rejected(node.send(both).await, Code::InvalidArgument, "INVALID_ARGUMENT");
     let mut nobody = write_request(vault, vec![set("k", b"")]);
     nobody.client_id = Some(v1::ClientId { id: "c".repeat(257) });
     assert_limit(node.send(nobody).await, "client_id_bytes_max", 256, 257);
@@ -160,11 +160,11 @@ async fn page_tokens_belong_to_their_query(node: &Node, vault: VaultRef) {
     damaged[10] = if damaged[10] == b'A' { b'B' } else { b'A' };
     let damaged = String::from_utf8(damaged).unwrap();
     for (prefix, token) in [("pag", &*token), ("page/", "nonsense"), ("page/", &*damaged)] {
-        assert_refused(list(prefix, token, 2).await, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
+        assert_rejected(list(prefix, token, 2).await, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
     }
     let relationships = v1::ListRelationshipsRequest { page_token: token.clone(), ..about(vault) };
     let refused = node.reads().list_relationships(relationships).await;
-    assert_refused(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
+    assert_rejected(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
     assert_limit(list("page/", "", 10_001).await, "page_items_max", 10_000, 10_001);
     assert_eq!(list("page/", &token, 2).await.unwrap().into_inner().entities.len(), 2);
 
@@ -184,7 +184,7 @@ async fn names_are_checked(node: &Node, taken: &str) {
         let request = v1::CreateNamespaceRequest { name: name.to_owned(), shard_id: None };
         node.admin().create_namespace(request).await
     };
-    assert_refused(create(taken).await, Code::AlreadyExists, "NAMESPACE_EXISTS");
+    assert_rejected(create(taken).await, Code::AlreadyExists, "NAMESPACE_EXISTS");
     assert_field(create("").await, "name");
     assert_field(create("nul\0").await, "name");
     assert_limit(create(&"n".repeat(129)).await, "name_bytes_max", 128, 129);
@@ -192,7 +192,11 @@ async fn names_are_checked(node: &Node, taken: &str) {
         namespace_id: Some(v1::NamespaceId { id: 4_711 }),
         ..v1::CreateVaultRequest::default()
     };
-    assert_refused(node.admin().create_vault(nowhere).await, Code::NotFound, "NAMESPACE_NOT_FOUND");
+    assert_rejected(
+        node.admin().create_vault(nowhere).await,
+        Code::NotFound,
+        "NAMESPACE_NOT_FOUND",
+    );
 }
 
 /// Rejects retention policies that would have no effect.
@@ -252,7 +256,7 @@ async fn log_proofs_are_checked(node: &Node, vault: VaultRef, height: u64) {
     assert_unavailable(receipt(u64::MAX, id(16)).await);
     for absent in [id(16), Some(Choice::TxIndex(1)), Some(Choice::TxIndex(u32::MAX))] {
         let refused = receipt(height, absent).await;
-        let facts = facts_of(&assert_refused(refused, Code::NotFound, "TRANSACTION_NOT_FOUND"));
+        let facts = facts_of(&assert_rejected(refused, Code::NotFound, "TRANSACTION_NOT_FOUND"));
         assert_eq!((&facts["height"], facts["count"].as_str()), (&height.to_string(), "1"));
     }
     let way = async |from_size, to_size| {
@@ -304,7 +308,7 @@ async fn past_proofs_are_checked(node: &Node, vault: VaultRef, height: u64) {
     };
     assert_field(refused(&both).await, "at_height");
     let answer = refused(&|request| request.page_token = "nonsense".to_owned()).await;
-    assert_refused(answer, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
+    assert_rejected(answer, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
 }
 
 /// Rejects published-protocol reads at heights that do not exist, or that need too many headers.

@@ -318,7 +318,7 @@ mod wire {
             durable_chunk(near.ledger().import_bulk(tokio_stream::iter(requests)).await?).await
         };
         let refused = import().await;
-        let refused = assert_refused(refused, Code::Unavailable, "MESSAGE_DAMAGED");
+        let refused = assert_rejected(refused, Code::Unavailable, "MESSAGE_DAMAGED");
         assert!(refused.get_details_retry_info().is_some());
         assert_eq!(import().await.unwrap(), 1);
         for node in cluster.nodes() {

@@ -12,7 +12,7 @@ use super::unknown_peers::hello;
 
 /// Starts a server that is expected to exit, and returns its output.
 async fn startup_error(spec: ServerSpec) -> String {
-    refusal_of(&mut Server::start(spec).unwrap()).await
+    rejection_of(&mut Server::start(spec).unwrap()).await
 }
 
 /// Bootstraps a separate single-node cluster in a subdirectory of the test.
@@ -145,7 +145,7 @@ fn run(arguments: &[&str], environment: &[(&str, &str)]) -> Output {
     command.output().unwrap()
 }
 
-fn assert_refused(output: &Output, exit_code: i32, expected: &[&str]) {
+fn assert_rejected(output: &Output, exit_code: i32, expected: &[&str]) {
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(exit_code), "{said}");
     for part in expected {
@@ -162,15 +162,15 @@ fn unknown_settings_are_reported_with_a_suggestion() {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && said.contains("did you mean LEDGER_DATA_DIR?"), "{said}");
     let output = run(&["serve", "--data-dirr", data], &[]);
-    assert_refused(&output, 2, &["--data-dirr", "--data-dir"]);
+    assert_rejected(&output, 2, &["--data-dirr", "--data-dir"]);
     let file = folder.path().join("ledger.toml");
     std::fs::write(&file, format!("data_dirr = {data:?}\n")).unwrap();
     let output = run(&["serve", "--config", file.to_str().unwrap()], &[]);
-    assert_refused(&output, 1, &["data_dirr", "file", "`data_dir`"]);
+    assert_rejected(&output, 1, &["data_dirr", "file", "`data_dir`"]);
     let output = run(&["serve"], &[("LEDGER_DATA_DIR", data), ("LEDGER_LISTEN_ADDR", "localhost")]);
-    assert_refused(&output, 1, &["listen-addr", "localhost"]);
+    assert_rejected(&output, 1, &["listen-addr", "localhost"]);
     let output = run(&["serve", "--config", "/no/such/file"], &[]);
-    assert_refused(&output, 1, &["/no/such/file"]);
+    assert_rejected(&output, 1, &["/no/such/file"]);
     for (name, value, words) in [
         ("LEDGER_PEERS", "::1:24040,fd00::2:24040", "an IPv6 address needs brackets"),
         ("LEDGER_PEERS", "http://127.0.0.1:24040", "prefix: 127.0.0.1:24040"),
@@ -178,7 +178,7 @@ fn unknown_settings_are_reported_with_a_suggestion() {
         ("LEDGER_HEADLESS_SERVICE", "ledger", "has no port"),
     ] {
         let output = run(&["serve"], &[("LEDGER_DATA_DIR", data), (name, value)]);
-        assert_refused(&output, 1, &[value, words]);
+        assert_rejected(&output, 1, &[value, words]);
     }
     assert!(!Path::new(data).exists(), "the data directory was created despite invalid settings");
 }

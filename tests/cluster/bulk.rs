@@ -193,11 +193,11 @@ async fn export_reads_a_single_height(bench: &Bench) {
 
     let beyond = v1::ExportBulkRequest { at_height: Some(4_711), ..request.clone() };
     let refused = node.ledger().export_bulk(beyond).await;
-    assert_refused(refused, Code::FailedPrecondition, "HEIGHT_UNAVAILABLE");
+    assert_rejected(refused, Code::FailedPrecondition, "HEIGHT_UNAVAILABLE");
     let cursor = chunks[1].cursor.clone();
     let other = v1::ExportBulkRequest { cursor, skip_entities: true, ..request };
     let refused = node.ledger().export_bulk(other).await;
-    assert_refused(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
+    assert_rejected(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
 }
 
 /// Invalid import streams are rejected.

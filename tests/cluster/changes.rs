@@ -127,7 +127,7 @@ async fn change_watch_rejects_invalid_requests() {
     let nowhere =
         v1::WatchChangesRequest { vault_id: Some(v1::VaultId { id: 99 }), ..good.clone() };
     let refused = cluster.node(0).ledger().watch_changes(nowhere).await;
-    assert_refused(refused, Code::NotFound, "VAULT_NOT_FOUND");
+    assert_rejected(refused, Code::NotFound, "VAULT_NOT_FOUND");
     // Without a height it starts after the tip.
     cluster.node(0).put(vault, "before", b"1").await.unwrap();
     let mut stream = cluster.node(0).ledger().watch_changes(good).await.unwrap().into_inner();
@@ -319,10 +319,14 @@ async fn force_gc_removes_expired_entities_in_scope() {
     // Five plus one vaults, and the entities of the two namespaces.
     assert_eq!((reported.expired_count, reported.vaults_scanned), (2 * COUNT, 8));
     assert_eq!(found(vaults[4]).await, left);
-    assert_refused(node.admin().force_gc(naming(vaults[5])).await, Code::NotFound, "VAULT_DELETED");
+    assert_rejected(
+        node.admin().force_gc(naming(vaults[5])).await,
+        Code::NotFound,
+        "VAULT_DELETED",
+    );
     let nowhere = Some(v1::NamespaceId { id: 4_711 });
     let request = v1::ForceGcRequest { namespace_id: nowhere, vault_id: None };
-    assert_refused(node.admin().force_gc(request).await, Code::NotFound, "NAMESPACE_NOT_FOUND");
+    assert_rejected(node.admin().force_gc(request).await, Code::NotFound, "NAMESPACE_NOT_FOUND");
     let mut removed = 0.0;
     for number in 0..3 {
         removed += cluster.metric(number, "ledger_expired_entities_total").await;

@@ -13,7 +13,7 @@ use super::raw_call;
 const BOMB_BYTES: usize = 192 << 20;
 /// Memory that a server may need to reject a request: a maximum-size message in a buffer that grows by doubling, plus
 /// what the allocator retains.
-const REFUSAL_BYTES_MAX: u64 = 64 << 20;
+const REJECTION_BYTES_MAX: u64 = 64 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gzip_requests_are_accepted_and_bombs_rejected() {
@@ -45,10 +45,10 @@ async fn gzip_requests_are_accepted_and_bombs_rejected() {
     let before = peak_bytes(server);
     for _ in 0..3 {
         let bomb = write_request(vault, vec![set("bomb", &vec![0; BOMB_BYTES])]);
-        assert_refused(writes.write(bomb).await, Code::InvalidArgument, "REQUEST_TOO_LARGE");
+        assert_rejected(writes.write(bomb).await, Code::InvalidArgument, "REQUEST_TOO_LARGE");
     }
     let grown = peak_bytes(server) - before;
-    assert!(grown < REFUSAL_BYTES_MAX, "{grown} bytes for bombs of {BOMB_BYTES}");
+    assert!(grown < REJECTION_BYTES_MAX, "{grown} bytes for bombs of {BOMB_BYTES}");
     assert_eq!(node.read(vault, "bomb").await.unwrap(), None);
 
     let (address, path) = (server.address(), "/ledger.v1.WriteService/Write");

@@ -138,7 +138,7 @@ async fn batch(
 
 /// Asserts that a client cannot switch between sequence numbers and idempotency keys.
 fn assert_mixed<T>(answer: Result<T, Status>, contract: &str, last: u64) {
-    let status = assert_refused(answer, Code::FailedPrecondition, "SEQUENCE_CONTRACT_MIXED");
+    let status = assert_rejected(answer, Code::FailedPrecondition, "SEQUENCE_CONTRACT_MIXED");
     let facts = facts_of(&status);
     assert_eq!((&*facts["contract"], &facts["last_sequence"]), (contract, &last.to_string()));
 }

@@ -148,9 +148,9 @@ async fn checkpoint_threshold_all_requires_every_voter() {
     let request = v1::GetCheckpointRequest { fresh: true, ..about(vault) };
     let ask = async || node.ledger().get_checkpoint(request).await;
     let expected = (Code::Unavailable, "NOT_COSIGNED".to_owned());
-    let is_refused =
+    let is_rejected =
         |answer: &Result<_, Status>| answer.as_ref().is_err_and(|e| why(e) == expected);
-    until("a refusal", ask, is_refused).await.unwrap_err();
+    until("a refusal", ask, is_rejected).await.unwrap_err();
     // The client retries until its deadline and then fails.
     let error = proved(&reader, vault).await.unwrap_err();
     assert!(matches!(error, ClientError::DeadlineExceeded { .. }), "{error:?}");

@@ -11,11 +11,11 @@ use super::vaults::leaders_are_spread;
 
 #[track_caller]
 fn assert_gone<T>(answer: Result<T, Status>, reason: &str) -> Status {
-    assert_refused(answer, Code::NotFound, reason)
+    assert_rejected(answer, Code::NotFound, reason)
 }
 
 /// Asserts that every kind of access to a vault fails with this reason.
-pub(crate) async fn is_refused(node: &Node, vault: VaultRef, reason: &str) {
+pub(crate) async fn is_rejected(node: &Node, vault: VaultRef, reason: &str) {
     let (key, consistency) = ("a".to_owned(), Eventual.into());
     let read = v1::ReadRequest { key, consistency, ..about(vault) };
     let list = v1::ListEntitiesRequest { consistency: Linearizable.into(), ..about(vault) };
@@ -106,7 +106,7 @@ async fn deleted_vault_is_rejected_permanently_on_all_nodes() {
         until(what, || listed(node, namespace, false), |shown| *shown == left).await;
         let all = [(1, v1::VaultStatus::Deleted), (2, v1::VaultStatus::Active)];
         assert_eq!(listed(node, namespace, true).await, all);
-        is_refused(node, gone, "VAULT_DELETED").await;
+        is_rejected(node, gone, "VAULT_DELETED").await;
         assert_cannot_be_recreated(node, gone, "VAULT_DELETED").await;
         assert_eq!(delete_vault(node, gone).await.unwrap(), first, "deletion is idempotent");
         let mut health = HealthServiceClient::new(node.channel.clone());
@@ -118,24 +118,24 @@ async fn deleted_vault_is_rejected_permanently_on_all_nodes() {
     cluster.resume_all().await;
     for node in cluster.nodes() {
         node.put_with_retry(stays, "c", b"1").await;
-        is_refused(&node, gone, "VAULT_DELETED").await;
+        is_rejected(&node, gone, "VAULT_DELETED").await;
     }
 }
 
-async fn refusals_have_reasons(node: &Node, namespace: NamespaceId) {
+async fn rejections_have_reasons(node: &Node, namespace: NamespaceId) {
     for (namespace, vault, code, reason) in [
         (namespace.0, 0, Code::InvalidArgument, "INVALID_ARGUMENT"),
         (namespace.0, 99, Code::NotFound, "VAULT_NOT_FOUND"),
         (4_711, 1, Code::NotFound, "NAMESPACE_NOT_FOUND"),
         (0, 1, Code::PermissionDenied, "SYSTEM_NAMESPACE"),
     ] {
-        assert_refused(delete_vault(node, VaultRef::new(namespace, vault)).await, code, reason);
+        assert_rejected(delete_vault(node, VaultRef::new(namespace, vault)).await, code, reason);
     }
     for (id, code, reason) in [
         (4_711, Code::NotFound, "NAMESPACE_NOT_FOUND"),
         (0, Code::PermissionDenied, "SYSTEM_NAMESPACE"),
     ] {
-        assert_refused(delete_namespace(node, NamespaceId(id)).await, code, reason);
+        assert_rejected(delete_namespace(node, NamespaceId(id)).await, code, reason);
     }
 }
 
@@ -153,9 +153,9 @@ async fn namespace_deletion_requires_no_vaults_and_frees_name() {
     let own = VaultRef { namespace, vault: VaultId(0) };
     nodes[0].put(own, "a", b"1").await.unwrap();
     for node in &nodes {
-        refusals_have_reasons(node, namespace).await;
+        rejections_have_reasons(node, namespace).await;
         let refused = delete_namespace(node, namespace).await;
-        let status = assert_refused(refused, Code::FailedPrecondition, "NAMESPACE_NOT_EMPTY");
+        let status = assert_rejected(refused, Code::FailedPrecondition, "NAMESPACE_NOT_EMPTY");
         assert_eq!(facts_of(&status)["vaults"], "1");
     }
     nodes[2].put(own, "b", b"1").await.unwrap();
@@ -170,7 +170,7 @@ async fn namespace_deletion_requires_no_vaults_and_frees_name() {
         let all = [("doomed".to_owned(), v1::NamespaceStatus::Deleted)];
         assert_eq!(namespaces(node, true).await, all);
         for of in [own, vault] {
-            is_refused(node, of, "NAMESPACE_DELETED").await;
+            is_rejected(node, of, "NAMESPACE_DELETED").await;
         }
         assert_cannot_be_recreated(
             node,
@@ -241,10 +241,10 @@ async fn deleted_vault_is_rejected_by_node_with_stale_metadata() {
         let (key, consistency) = ("a".to_owned(), Eventual.into());
         let request = v1::ReadRequest { key, consistency, ..about(vault) };
         let what = "the node with stale metadata rejects local reads";
-        let is_refused = |answer: &Result<_, Status>| {
+        let is_rejected = |answer: &Result<_, Status>| {
             answer.as_ref().is_err_and(|status| why(status).1 == "VAULT_DELETED")
         };
-        until(what, async || node.reads().read(request.clone()).await, is_refused)
+        until(what, async || node.reads().read(request.clone()).await, is_rejected)
             .await
             .unwrap_err();
     }

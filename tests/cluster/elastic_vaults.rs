@@ -197,7 +197,7 @@ async fn shard_split_and_merge_under_load() {
     let unknown = client.remove_shard(ShardId(99)).await.map(drop);
     for (refused, shard) in [(gone, "2"), (unknown, "99")] {
         let Err(ClientError::Server(error)) = &refused else { panic!("{refused:?}") };
-        assert_eq!(error.reason, Reason::ChangeRefused);
+        assert_eq!(error.reason, Reason::ChangeRejected);
         let details = ["obstacle", "group"].map(|name| error.metadata[name].as_str());
         assert_eq!(details, ["UNKNOWN_SHARD", shard]);
     }

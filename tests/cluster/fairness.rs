@@ -228,11 +228,11 @@ async fn client_secret_protects_sequence_from_other_clients() {
         owner.write(node, sequence).await.unwrap();
         for secret in strangers {
             let stranger = Writer { vault, id: &id, secret };
-            assert_refused(stranger.write(node, sequence + 1).await, code, reason);
-            assert_refused(stranger.import(node, sequence + 1).await, code, reason);
+            assert_rejected(stranger.write(node, sequence + 1).await, code, reason);
+            assert_rejected(stranger.import(node, sequence + 1).await, code, reason);
             let keyed = write_request(vault, vec![set("evil", b"1")]);
             let keyed = v1::WriteRequest { client_id: client_id(&id), ..keyed };
-            assert_refused(node.writes().write(stranger.show(keyed)).await, code, reason);
+            assert_rejected(node.writes().write(stranger.show(keyed)).await, code, reason);
             match stranger.stream(node, sequence + 1).await {
                 Streamed::Refusal(refusal) => assert_eq!(refusal.reason, reason),
                 Streamed::Answer(answer) => panic!("{answer:?}"),
@@ -262,7 +262,7 @@ async fn rust_client_guards_its_id_by_default(cluster: &Cluster, vault: VaultRef
     client.write(vault, vec![operation.clone()]).await.unwrap();
     let stranger = Writer { vault, id: client.client_id(), secret: None };
     let refused = stranger.write(&cluster.node(0), 2).await;
-    assert_refused(refused, Code::PermissionDenied, "WRONG_CLIENT_SECRET");
+    assert_rejected(refused, Code::PermissionDenied, "WRONG_CLIENT_SECRET");
     let receipt = client.write(vault, vec![operation.clone()]).await.unwrap();
     assert_eq!(receipt.sequence, 2);
 
@@ -326,7 +326,7 @@ async fn responses_fit_default_client_size_limit() {
             reads.batch_read(batch.clone()).await.map(drop),
             reads.get_block(block).await.map(drop),
         ] {
-            let status = assert_refused(answer, Code::ResourceExhausted, "ANSWER_TOO_LARGE");
+            let status = assert_rejected(answer, Code::ResourceExhausted, "ANSWER_TOO_LARGE");
             let facts = facts_of(&status);
             assert_eq!(facts["limit"], "x-ledger-answer-bytes-max");
             assert_eq!(facts["max"], ANSWER_BYTES_DEFAULT.to_string());
@@ -362,8 +362,8 @@ mod held {
         let mut importing = importing.into_inner();
         assert_eq!(importing.message().await.unwrap().unwrap().durable_chunk, 0);
         let ended = silent.into_inner().message().await;
-        assert_refused(ended, Code::ResourceExhausted, "IDLE_STREAM");
-        assert_refused(importing.message().await, Code::ResourceExhausted, "IDLE_STREAM");
+        assert_rejected(ended, Code::ResourceExhausted, "IDLE_STREAM");
+        assert_rejected(importing.message().await, Code::ResourceExhausted, "IDLE_STREAM");
         let (_asks, outgoing) = mpsc::channel(1);
         let mut silent = reflection(&node, ReceiverStream::new(outgoing)).await.unwrap();
         assert_eq!(

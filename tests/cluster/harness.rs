@@ -484,7 +484,7 @@ pub(crate) fn set_variable(spec: &mut ServerSpec, name: &str, value: Option<&str
 }
 
 /// Waits for a server to exit with an error, and returns the tail of its log.
-pub(crate) async fn refusal_of(server: &mut Server) -> String {
+pub(crate) async fn rejection_of(server: &mut Server) -> String {
     let status = server.wait_exit(END_TIME_MAX).await.unwrap();
     assert!(!status.success(), "the server exited successfully: {}", server.log_tail());
     server.log_tail()
@@ -656,7 +656,7 @@ pub(crate) fn why(status: &Status) -> (Code, String) {
 }
 
 #[track_caller]
-pub(crate) fn assert_refused<T>(answer: Result<T, Status>, code: Code, reason: &str) -> Status {
+pub(crate) fn assert_rejected<T>(answer: Result<T, Status>, code: Code, reason: &str) -> Status {
     let Err(status) = answer else {
         panic!("expected rejection {reason}, but the request succeeded")
     };
@@ -672,7 +672,7 @@ pub(crate) fn assert_why(status: &Status, code: Code, reason: &str) {
 /// Asserts that a height is unavailable, and returns the oldest and newest readable heights.
 #[track_caller]
 pub(crate) fn assert_unavailable<T>(answer: Result<T, Status>) -> (u64, u64) {
-    let status = assert_refused(answer, Code::FailedPrecondition, "HEIGHT_UNAVAILABLE");
+    let status = assert_rejected(answer, Code::FailedPrecondition, "HEIGHT_UNAVAILABLE");
     let facts = facts_of(&status);
     (facts["floor"].parse().unwrap(), facts["tip"].parse().unwrap())
 }
@@ -680,7 +680,7 @@ pub(crate) fn assert_unavailable<T>(answer: Result<T, Status>) -> (u64, u64) {
 /// Asserts that a request is rejected as invalid because of this field.
 #[track_caller]
 pub(crate) fn assert_field<T>(answer: Result<T, Status>, field: &str) {
-    let status = assert_refused(answer, Code::InvalidArgument, "INVALID_ARGUMENT");
+    let status = assert_rejected(answer, Code::InvalidArgument, "INVALID_ARGUMENT");
     let bad = status.get_details_bad_request().expect("the field is named");
     assert_eq!(bad.field_violations[0].field, field);
 }

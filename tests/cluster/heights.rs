@@ -15,7 +15,7 @@ const KEPT: u64 = 16;
 const WRITES: u64 = 300;
 
 /// The result of a read at a height: the height that was read, and the entity's value if the method returns one.
-type HeightAnswer = (u64, Option<Vec<u8>>);
+type HeightResponse = (u64, Option<Vec<u8>>);
 
 fn value_at(height: u64) -> Vec<u8> {
     height.to_be_bytes().to_vec()
@@ -31,14 +31,14 @@ fn refused<T: Debug>(what: &str, answer: Result<T, Status>) -> (u64, u64) {
     (facts["floor"].parse().unwrap(), facts["tip"].parse().unwrap())
 }
 
-struct AskedVault {
+struct RequestedVault {
     node: Node,
     vault: VaultRef,
 }
 
-impl AskedVault {
+impl RequestedVault {
     /// Calls every method that reads at a height, and returns the results by method name.
-    async fn at(&self, height: u64) -> [(&'static str, Result<HeightAnswer, Status>); 8] {
+    async fn at(&self, height: u64) -> [(&'static str, Result<HeightResponse, Status>); 8] {
         let (vault, at_height, key) = (self.vault, Some(height), || "key".to_owned());
         let (mut reads, mut ledger) = (self.node.reads(), self.node.ledger());
         let past = v1::HistoricalReadRequest { key: key(), at_height: height, ..about(vault) };
@@ -91,7 +91,7 @@ impl AskedVault {
     async fn verified_get(
         &self,
         change: impl Fn(&mut v1::VerifiedGetRequest),
-    ) -> Result<HeightAnswer, Status> {
+    ) -> Result<HeightResponse, Status> {
         let keys = entity_keys(["key"]);
         let mut request = v1::VerifiedGetRequest { keys, ..about(self.vault) };
         change(&mut request);
@@ -137,7 +137,7 @@ struct OpenCursors {
 }
 
 impl OpenCursors {
-    async fn now(asked: &AskedVault) -> OpenCursors {
+    async fn now(asked: &RequestedVault) -> OpenCursors {
         let mut entities = v1::ListEntitiesRequest { limit: 1, ..about(asked.vault) };
         let page = asked.node.reads().list_entities(entities.clone()).await.unwrap().into_inner();
         entities.page_token = page.next_page_token;
@@ -152,7 +152,7 @@ impl OpenCursors {
     }
 
     /// Continues each of them and returns the results.
-    async fn go_on(&self, asked: &AskedVault) -> [Result<(), Status>; 3] {
+    async fn go_on(&self, asked: &RequestedVault) -> [Result<(), Status>; 3] {
         [
             asked.node.reads().list_entities(self.entities.clone()).await.map(drop),
             asked.node.ledger().verified_list(self.verified.clone()).await.map(drop),
@@ -162,7 +162,7 @@ impl OpenCursors {
 }
 
 /// Log sizes beyond the tip are rejected like future heights.
-async fn sizes_beyond_the_log_are_rejected(asked: &AskedVault, floor: u64, tip: u64) {
+async fn sizes_beyond_the_log_are_rejected(asked: &RequestedVault, floor: u64, tip: u64) {
     // The genesis block counts too.
     let size = tip + 1;
     for at_height in [None, Some(tip), Some(floor)] {
@@ -198,7 +198,7 @@ async fn historical_reads_succeed_only_between_floor_and_tip() {
     let environment = [("LEDGER_HISTORY_BLOCKS", kept.as_str()), ("LEDGER_SHARDS", "1")];
     let cluster = Cluster::start_with(1, &environment).await;
     let vault = cluster.vaults("heights", 1).await[0];
-    let asked = AskedVault { node: cluster.node(0), vault };
+    let asked = RequestedVault { node: cluster.node(0), vault };
     let first = vec![
         set("key", &value_at(1)),
         set("other", b"1"),

@@ -17,7 +17,7 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 use tokio::task::JoinSet;
 
 use super::harness::*;
-use super::raw_call::{Conversation, Line, ServerAnswer};
+use super::raw_call::{Conversation, Line, ServerResponse};
 
 const SEED: u64 = 20_261_122;
 /// Concurrent calls. Some block briefly, waiting for a height that is never reached.
@@ -70,11 +70,11 @@ enum Answer {
 }
 
 impl Answer {
-    fn of(heard: Result<ServerAnswer, h2::Error>) -> Answer {
+    fn of(heard: Result<ServerResponse, h2::Error>) -> Answer {
         match heard {
-            Ok(ServerAnswer::Status(status)) => Answer::of_status(&status),
-            Ok(ServerAnswer::Stream) => Answer::Stream,
-            Ok(ServerAnswer::Nothing) => Answer::Missing("no response".to_owned()),
+            Ok(ServerResponse::Status(status)) => Answer::of_status(&status),
+            Ok(ServerResponse::Stream) => Answer::Stream,
+            Ok(ServerResponse::Nothing) => Answer::Missing("no response".to_owned()),
             Err(error) => Answer::Missing(format!("the call was aborted: {error}")),
         }
     }

@@ -251,14 +251,14 @@ async fn in_flight_write_bytes_are_limited_per_namespace_and_node() {
     cluster.wait_metric(0, "ledger_requests_in_flight_bytes", |bytes| bytes >= least).await;
     // A namespace at its limit does not affect others, and their total is limited as well.
     let greedy = node.writes().write(large(0)).await;
-    let greedy = assert_refused(greedy, Code::ResourceExhausted, "OVERLOADED");
+    let greedy = assert_rejected(greedy, Code::ResourceExhausted, "OVERLOADED");
     let facts = facts_of(&greedy);
     assert_eq!(facts["limit"], "namespace_in_flight_bytes_max");
     assert_eq!(facts["namespace"], vault.namespace.to_string());
     assert!(greedy.get_details_retry_info().is_some());
     let refused = large(fitting);
     let status = node.writes().write(refused.clone()).await;
-    let status = assert_refused(status, Code::ResourceExhausted, "OVERLOADED");
+    let status = assert_rejected(status, Code::ResourceExhausted, "OVERLOADED");
     assert!(!facts_of(&status).contains_key("limit"));
     assert!(status.get_details_retry_info().is_some());
     assert!(cluster.metric(0, "ledger_requests_shed_total").await >= 1.0);
@@ -303,7 +303,7 @@ async fn oversized_response_is_rejected_not_truncated() {
     };
     // The maximum size of a page, and one value more.
     for refused in [verified(&keys).await, read(&keys).await] {
-        let status = assert_refused(refused, Code::ResourceExhausted, "ANSWER_TOO_LARGE");
+        let status = assert_rejected(refused, Code::ResourceExhausted, "ANSWER_TOO_LARGE");
         let facts = facts_of(&status);
         assert_eq!((facts["limit"].as_str(), facts["max"].as_str()), ("page_bytes_max", "8388608"));
         assert!(status.get_details_retry_info().is_none(), "the error must not be retryable");

@@ -190,7 +190,7 @@ async fn grow(cluster: &Cluster, vault: VaultRef, size: u64) -> u64 {
 }
 
 /// Asserts that invalid requests get descriptive errors. `size` is the size of the log.
-fn assert_refusals(monitor: &Monitor, size: u64) {
+fn assert_rejections(monitor: &Monitor, size: u64) {
     let partial = size % TILE_WIDTH;
     let beyond = [
         format!("tile/0/001.p/{}", partial + 1),
@@ -281,7 +281,7 @@ async fn log_tiles_let_monitors_verify_inclusion_and_consistency() {
             let leaf = hash::leaf(&entries[index as usize]);
             assert_follows(monitor, &before, &checkpoint, index, leaf);
         }
-        assert_refusals(monitor, checkpoint.size);
+        assert_rejections(monitor, checkpoint.size);
     }
 }
 

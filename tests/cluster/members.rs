@@ -101,7 +101,7 @@ async fn unsupported_methods_are_rejected(node: &Node) {
         admin.leave_cluster(v1::LeaveClusterRequest::default()).await.map(drop),
         admin.simulate_divergence(v1::SimulateDivergenceRequest::default()).await.map(drop),
     ] {
-        assert_refused(answer, Code::Unimplemented, "NOT_OFFERED");
+        assert_rejected(answer, Code::Unimplemented, "NOT_OFFERED");
     }
 }
 
@@ -188,5 +188,5 @@ async fn integrity_check_finds_local_corruption() {
     assert!(check(&cluster.node(1), vault, true).await.healthy, "the other replicas are intact");
     let nowhere = VaultRef::new(vault.namespace.0, 99);
     let refused = cluster.node(0).admin().check_integrity(naming(nowhere)).await;
-    assert_refused(refused, Code::NotFound, "VAULT_NOT_FOUND");
+    assert_rejected(refused, Code::NotFound, "VAULT_NOT_FOUND");
 }

@@ -14,7 +14,7 @@ use super::harness::*;
 const SECRET: &str = "hidden-join-secret-0123456789abcdef";
 const STORED: &str = "stored-value-of-a-customer";
 /// Timeout for a command while a node is frozen. The documented bound is 2 s, but test machines are busy.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_MAX: Duration = Duration::from_secs(10);
 /// Commands that the leader of `_system` serves, if there is one.
 const LISTS: [&str; 2] = ["node list", "shard list"];
 
@@ -108,21 +108,21 @@ fn is_listed(operator: &Operator, list: &str, codes: &[i32]) {
     let is_old = complaint.contains("the leader of `_system` did not respond");
     assert_eq!(is_old, code != 0, "{list}: code {code}, {complaint}");
     row(&said, "1");
-    assert!(begun.elapsed() < ANSWER_MAX, "{list}: after {:?}", begun.elapsed());
+    assert!(begun.elapsed() < RESPONSE_MAX, "{list}: after {:?}", begun.elapsed());
 }
 
 /// Runs the status commands concurrently. Each must finish in time with its exit code and name the frozen node.
 fn assert_frozen_node_is_reported(operator: &Operator, node: &str) {
     let vault = "--namespace acme --vault 1";
     let unreachable = format!("DEGRADED: node {node} is unreachable");
-    let (silent, not_asked) =
+    let (silent, not_requested) =
         (format!("node {node} did not respond"), format!("node {node}: did not respond"));
     let expected = [
         ("cluster-status".to_owned(), 10, unreachable.clone()),
         ("lag-report".to_owned(), 10, unreachable),
         (format!("vault-status {vault}"), 10, format!("DEGRADED: unavailable on {node}; ")),
-        (format!("recover-vault {vault}"), 10, not_asked.clone()),
-        (format!("recover-vault {vault} --node {node}"), 10, not_asked),
+        (format!("recover-vault {vault}"), 10, not_requested.clone()),
+        (format!("recover-vault {vault} --node {node}"), 10, not_requested),
         (format!("stepdown --node {node}"), 10, silent.clone()),
         ("logs --since 5m --level error".to_owned(), 0, silent),
         ("status".to_owned(), 0, "unreachable".to_owned()),
@@ -140,7 +140,7 @@ fn assert_frozen_node_is_reported(operator: &Operator, node: &str) {
                     operator.runs(&format!("ledger-admin {line} --deadline 1m"));
                 let all = format!("{said}{complaint}");
                 assert!(found == *code && all.contains(text), "{line}: code {found}, {all}");
-                assert!(begun.elapsed() < ANSWER_MAX, "{line}: after {:?}", begun.elapsed());
+                assert!(begun.elapsed() < RESPONSE_MAX, "{line}: after {:?}", begun.elapsed());
             });
         }
     });

@@ -60,7 +60,7 @@ async fn organizations_are_created_once_and_renamed(nodes: &[Node]) {
     }
     for (name, id) in [("globex", ORGANIZATION), ("acme", ORGANIZATION + 7)] {
         let refused = organizations(&nodes[0]).create_organization(creation(name, id)).await;
-        assert_refused(refused, Code::AlreadyExists, "NAMESPACE_EXISTS");
+        assert_rejected(refused, Code::AlreadyExists, "NAMESPACE_EXISTS");
     }
     let own = v1::CreateOrganizationRequest { slug: None, ..creation("own", 0) };
     let own = organizations(&nodes[1]).create_organization(own).await.unwrap().into_inner().slug;
@@ -81,7 +81,7 @@ async fn organizations_are_created_once_and_renamed(nodes: &[Node]) {
     let renamed = renamed.unwrap().into_inner();
     assert_eq!((renamed.name.as_str(), renamed.config_version), ("initech", 2));
     let refused = organizations(&nodes[0]).update_organization(renaming(ORGANIZATION, "own")).await;
-    assert_refused(refused, Code::AlreadyExists, "NAMESPACE_EXISTS");
+    assert_rejected(refused, Code::AlreadyExists, "NAMESPACE_EXISTS");
     let refused = organizations(&nodes[0]).update_organization(renaming(4_711, "hooli")).await;
     assert_eq!(refused.unwrap_err().code(), Code::NotFound);
     for node in nodes {
@@ -140,7 +140,7 @@ async fn vaults_are_created_once_and_listed_in_pages(node: &Node) -> VaultRef {
     let forged = Some(vec![7; 64]);
     let forged = v1::ListOrganizationsRequest { page_token: forged, ..Default::default() };
     let refused = organizations(node).list_organizations(forged).await;
-    assert_refused(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
+    assert_rejected(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
     VaultRef::new(ORGANIZATION, VAULT as u64)
 }
 
@@ -193,13 +193,13 @@ async fn relationships_are_checked_one_by_one(nodes: &[Node], vault: VaultRef) {
     let vault_id = Some(v1::VaultId { id: 4_711 });
     let nowhere = v1::CheckRelationshipRequest { vault_id, ..request("user:ann") };
     let refused = nodes[0].reads().check_relationship(nowhere).await;
-    assert_refused(refused, Code::NotFound, "VAULT_NOT_FOUND");
+    assert_rejected(refused, Code::NotFound, "VAULT_NOT_FOUND");
 }
 
 async fn organization_deletion_deletes_namespace(node: &Node) {
     let delete = || v1::DeleteOrganizationRequest { slug: slug(ORGANIZATION), caller: None };
     let refused = organizations(node).delete_organization(delete()).await;
-    assert_refused(refused, Code::FailedPrecondition, "NAMESPACE_NOT_EMPTY");
+    assert_rejected(refused, Code::FailedPrecondition, "NAMESPACE_NOT_EMPTY");
     for id in [1, VAULT] {
         vaults(node).delete_vault(naming(VaultRef::new(ORGANIZATION, id as u64))).await.unwrap();
     }
@@ -296,7 +296,7 @@ async fn leader_watch_follows_failover_and_is_limited_per_client() {
         open.push(watch(&node, None).await.unwrap());
     }
     let refused = watch(&node, Some(vault)).await;
-    let refused = assert_refused(refused, Code::ResourceExhausted, "TOO_MANY_WATCHES");
+    let refused = assert_rejected(refused, Code::ResourceExhausted, "TOO_MANY_WATCHES");
     assert_eq!(facts_of(&refused)["limit"], "watches_per_client_max");
     let mut discovery = SystemDiscoveryServiceClient::new(node.channel.clone());
     let elsewhere =

@@ -104,11 +104,11 @@ async fn assert_isolated(cluster: &Cluster, number: usize, vault: VaultRef) {
         health.check(naming(vault)),
         ledger.watch_changes(naming(vault)),
     );
-    assert_refused(resolved, Code::Unavailable, "NO_LEADER");
-    let refusal = assert_refused(read, Code::Unavailable, "NO_LEADER");
+    assert_rejected(resolved, Code::Unavailable, "NO_LEADER");
+    let refusal = assert_rejected(read, Code::Unavailable, "NO_LEADER");
     assert!(refusal.message().contains("has no leader"), "{refusal:?}");
     assert_eq!(health.unwrap().into_inner().status(), v1::HealthStatus::Degraded);
-    assert_refused(watch, Code::Unavailable, "NO_QUORUM");
+    assert_rejected(watch, Code::Unavailable, "NO_QUORUM");
 }
 
 #[tokio::test(flavor = "multi_thread")]

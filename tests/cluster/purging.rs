@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use super::alike::assert_alike;
 use super::deletion::{
-    assert_cannot_be_recreated, delete_namespace, delete_vault, is_refused, listed,
+    assert_cannot_be_recreated, delete_namespace, delete_vault, is_rejected, listed,
 };
 use super::harness::*;
 use super::load::{Load, assert_held};
@@ -152,8 +152,8 @@ async fn purge_removes_deleted_vault_everywhere_after_retention() {
     wait_shards_converged(&cluster, &shards).await;
     wait_awaiting(&cluster, 0.0).await;
     for node in cluster.nodes() {
-        is_refused(&node, gone, "VAULT_DELETED").await;
-        is_refused(&node, own(ended), "NAMESPACE_DELETED").await;
+        is_rejected(&node, gone, "VAULT_DELETED").await;
+        is_rejected(&node, own(ended), "NAMESPACE_DELETED").await;
         assert_cannot_be_recreated(&node, gone, "VAULT_DELETED").await;
         delete_vault(&node, gone).await.unwrap();
         let all = [(1, v1::VaultStatus::Deleted), (2, v1::VaultStatus::Active)];
@@ -170,7 +170,7 @@ async fn purge_removes_deleted_vault_everywhere_after_retention() {
     })
     .await;
     for node in cluster.nodes() {
-        is_refused(&node, gone, "VAULT_DELETED").await;
+        is_rejected(&node, gone, "VAULT_DELETED").await;
         node.put_with_retry(stays, "once more", b"1").await;
         is_sound(&node, stays).await;
     }
@@ -215,8 +215,8 @@ async fn purge_reaches_lagging_node_by_log_and_by_snapshot() {
     let installed = cluster.metric(AWAY, "ledger_snapshots_installed_total").await;
     assert!(installed >= 1.0, "expected a snapshot, but {installed} were installed");
     for node in cluster.nodes() {
-        is_refused(&node, by_log, "VAULT_DELETED").await;
-        is_refused(&node, by_snapshot, "VAULT_DELETED").await;
+        is_rejected(&node, by_log, "VAULT_DELETED").await;
+        is_rejected(&node, by_snapshot, "VAULT_DELETED").await;
         is_sound(&node, stays).await;
     }
     for number in 0..3 {

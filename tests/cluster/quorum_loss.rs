@@ -10,7 +10,7 @@ use ledger_proof::system_entity::recovery_key;
 use ledger_proto::internal::ProposeOutcome;
 use ledger_shard::rows::vault_row_key;
 use ledger_shard::system::ReopenVaults;
-use ledger_shard::system::hand_over::hand_over_key;
+use ledger_shard::system::hand_over::vault_move_key;
 use ledger_shard::{Family, RowWrite, SystemCommand};
 use ledger_types::ShardId;
 
@@ -75,11 +75,11 @@ async fn vault_in(client: &Client, name: &str, shard: u64) -> VaultRef {
 }
 
 /// Starts moving a vault from shard 1 to `target`. A fail point keeps the driver from reaching a decision.
-async fn begin_hand_over(cluster: &Cluster, tool: &Tool, vault: VaultRef, target: ShardId) {
+async fn begin_vault_move(cluster: &Cluster, tool: &Tool, vault: VaultRef, target: ShardId) {
     let name = format!("{}/{}", vault.namespace, vault.vault);
     let line = format!("vault move {name} --shard {target} --pause-max 5000");
     let mut moving = tool.command(&line).spawn().unwrap();
-    let (node, key) = (cluster.node(0), hand_over_key(ShardId(1)));
+    let (node, key) = (cluster.node(0), vault_move_key(ShardId(1)));
     let record = async || node.read(VaultRef::SYSTEM, &key).await;
     until("the move is recorded", record, |record| matches!(record, Ok(Some(_)))).await.unwrap();
     moving.kill().unwrap();
@@ -104,7 +104,7 @@ async fn quorum_recovery_resumes_cluster_from_last_node() {
     cluster.level(&vaults).await;
     let tool = Tool::of(&cluster);
     tool.json(&format!("--trust-on-first-use get {} --key kept", place(vaults[0])));
-    begin_hand_over(&cluster, &tool, vaults[4], ShardId(2)).await;
+    begin_vault_move(&cluster, &tool, vaults[4], ShardId(2)).await;
     (0..3).for_each(|number| set_crash_step(&mut cluster, number, None));
     cluster.servers[0].kill();
     cluster.node(1).put_with_retry(vaults[0], "lost", b"1").await;
@@ -173,7 +173,7 @@ async fn quorum_recovery_finishes_despite_corrupt_moving_vault() {
     cluster.level(&vaults).await;
     let [unwanted, sound, damaged] = vaults;
     let (tool, cluster_id) = (Tool::of(&cluster), cluster_id(&cluster, 0).await);
-    begin_hand_over(&cluster, &tool, damaged, ShardId(2)).await;
+    begin_vault_move(&cluster, &tool, damaged, ShardId(2)).await;
     for number in 0..3 {
         set_crash_step(&mut cluster, number, None);
         cluster.servers[number].kill();
@@ -187,7 +187,7 @@ async fn quorum_recovery_finishes_despite_corrupt_moving_vault() {
     drop(store);
     resume_alone(&mut cluster, 0).await;
     until_done(&tool, &format!("recover-quorum --lost 1,2 --confirm {cluster_id}")).await;
-    wait_gone(cluster.node(0), "the move ends", &hand_over_key(ShardId(1))).await;
+    wait_gone(cluster.node(0), "the move ends", &vault_move_key(ShardId(1))).await;
     wait_gone(cluster.node(0), "the recovery ends", &recovery_key(ShardId(1))).await;
     cluster.node(0).put_with_retry(sound, "after", b"2").await;
 
@@ -274,10 +274,10 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     // Only the nodes that will be lost know that the shard took this vault back, under a new owner epoch.
     let sibling = client.create_sibling_shard(ShardId(1)).await.unwrap().unwrap();
     points.set("handover::confirmed=panic").await;
-    begin_hand_over(&cluster, &tool, kept, sibling).await;
+    begin_vault_move(&cluster, &tool, kept, sibling).await;
     cluster.servers[0].kill();
     points.set("").await;
-    let key = hand_over_key(ShardId(1));
+    let key = vault_move_key(ShardId(1));
     wait_gone(cluster.node(3), "the move ends without node 0", &key).await;
     cluster.node(1).put_with_retry(hit, "lost", b"1").await;
     let seen = tool.json(&get(hit, "lost"));
@@ -315,7 +315,7 @@ async fn quorum_recovery_of_one_shard_affects_only_lost_history() {
     // The lost nodes' old disks are rejected, and the shard returns to three replicas.
     for number in [1, 2] {
         cluster.servers[number].resume().unwrap();
-        let said = refusal_of(&mut cluster.servers[number]).await;
+        let said = rejection_of(&mut cluster.servers[number]).await;
         assert!(said.contains("was removed from the cluster"), "{said}");
     }
     wait_three_voters(&client, &["1", "2"]).await;

@@ -26,13 +26,13 @@ pub(crate) async fn call(
 ) -> Status {
     let line = Line::open(address).await;
     match line.call(path, frame(message), headers, false).await {
-        Ok(ServerAnswer::Status(status)) => status,
+        Ok(ServerResponse::Status(status)) => status,
         other => panic!("{other:?}"),
     }
 }
 
 #[derive(Debug)]
-pub(crate) enum ServerAnswer {
+pub(crate) enum ServerResponse {
     Status(Status),
     /// A stream started without an immediate error; the rest was not read.
     Stream,
@@ -103,9 +103,9 @@ impl Line {
         body: Bytes,
         headers: &[(&'static str, &str)],
         is_stream: bool,
-    ) -> Result<ServerAnswer, h2::Error> {
+    ) -> Result<ServerResponse, h2::Error> {
         let calling = self.call_unbounded(path, body, headers, is_stream);
-        tokio::time::timeout(ANSWER_TIME_MAX, calling).await.unwrap_or(Ok(ServerAnswer::Nothing))
+        tokio::time::timeout(ANSWER_TIME_MAX, calling).await.unwrap_or(Ok(ServerResponse::Nothing))
     }
 
     /// Sends `body` as the client's whole side of a stream, and reads the response to its end. `None` on timeout.
@@ -138,20 +138,20 @@ impl Line {
         body: Bytes,
         headers: &[(&'static str, &str)],
         is_stream: bool,
-    ) -> Result<ServerAnswer, h2::Error> {
+    ) -> Result<ServerResponse, h2::Error> {
         let mut answer = match self.send(path, body, headers).await? {
             Ok(answer) => answer,
-            Err(status) => return Ok(ServerAnswer::Status(status)),
+            Err(status) => return Ok(ServerResponse::Status(status)),
         };
         if is_stream {
             match tokio::time::timeout(STREAM_TIME, answer.data()).await {
                 Ok(Some(Err(error))) => return Err(error),
                 Ok(None) => {}
-                _ => return Ok(ServerAnswer::Stream),
+                _ => return Ok(ServerResponse::Stream),
             }
         }
         let status = rest_of(&mut answer).await?.expect("gRPC answers end with a status");
-        Ok(ServerAnswer::Status(status))
+        Ok(ServerResponse::Status(status))
     }
 
     /// Sends a request; returns the stream after the response headers, or the status if the headers have one.

@@ -162,7 +162,7 @@ async fn replaced_disk_of_follower_is_refilled_and_old_disk_rejected() {
     spec.environment.clone_from(&cluster.servers[victim].spec().environment);
     for attempt in 0..2 {
         let mut old = Server::start(spec.clone()).unwrap();
-        let said = refusal_of(&mut old).await;
+        let said = rejection_of(&mut old).await;
         assert!(said.contains("this node was removed from the cluster"), "{attempt}: {said}");
         assert!(!said.contains("node is serving"), "the old disk served before it exited: {said}");
     }
@@ -214,11 +214,11 @@ async fn copied_disk_is_rejected_during_and_after_its_original() {
     beside.data_dir.clone_from(&copies[0]);
 
     let mut copy = Server::start(beside).unwrap();
-    let said = refusal_of(&mut copy).await;
+    let said = rejection_of(&mut copy).await;
     assert!(said.contains(COPY), "{said}");
     // The rejection is permanent: the copy stays out however often it is restarted.
     copy.resume().unwrap();
-    let said = refusal_of(&mut copy).await;
+    let said = rejection_of(&mut copy).await;
     assert!(said.contains(COPY), "{said}");
     cluster.assert_ready().await;
     let through = Node::at(&cluster.servers[original].address());
@@ -231,7 +231,7 @@ async fn copied_disk_is_rejected_during_and_after_its_original() {
     tokio::time::sleep(SILENCE + Duration::from_secs(1)).await;
     cluster.servers[original].spec_mut().data_dir.clone_from(&copies[1]);
     cluster.servers[original].resume().unwrap();
-    let said = refusal_of(&mut cluster.servers[original]).await;
+    let said = rejection_of(&mut cluster.servers[original]).await;
     assert!(said.contains(COPY), "{said}");
 
     // The original may come back, and has all data.

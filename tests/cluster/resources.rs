@@ -43,14 +43,14 @@ async fn pages(nodes: &[Node], vault: VaultRef, first: usize) -> (Vec<String>, u
 async fn invalid_type_or_token_is_rejected(node: &Node, vault: VaultRef) {
     for text in ["", "doc:", "d\0c"] {
         let refused = node.reads().list_resources(list(vault, text)).await;
-        assert_refused(refused, Code::InvalidArgument, "INVALID_ARGUMENT");
+        assert_rejected(refused, Code::InvalidArgument, "INVALID_ARGUMENT");
     }
     let request = v1::ListResourcesRequest { limit: 1, ..list(vault, "doc") };
     let page_token = node.reads().list_resources(request).await.unwrap().into_inner();
     let page_token = page_token.next_page_token;
     let request = v1::ListResourcesRequest { page_token, ..list(vault, "folder") };
     let refused = node.reads().list_resources(request).await;
-    assert_refused(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
+    assert_rejected(refused, Code::InvalidArgument, "INVALID_PAGE_TOKEN");
 }
 
 #[tokio::test(flavor = "multi_thread")]

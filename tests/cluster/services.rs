@@ -48,7 +48,7 @@ async fn both_health_services_report(node: &Node, vault: VaultRef) {
         namespace_id: Some(v1::NamespaceId { id: 4_711 }),
         vault_id: Some(v1::VaultId { id: 1 }),
     };
-    assert_refused(published.check(unknown).await, Code::NotFound, "NAMESPACE_NOT_FOUND");
+    assert_rejected(published.check(unknown).await, Code::NotFound, "NAMESPACE_NOT_FOUND");
 }
 
 /// The services that a node lists through reflection. Older tools use version `v1alpha`, which has the same messages.

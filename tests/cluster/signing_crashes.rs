@@ -8,7 +8,7 @@ use super::harness::*;
 use super::points::Points;
 
 /// How long to wait for a response that must not arrive. Without the fail point it takes a few milliseconds.
-const ANSWER_MAX: Duration = Duration::from_millis(1_500);
+const RESPONSE_MAX: Duration = Duration::from_millis(1_500);
 
 async fn fresh_note(node: &Node, vault: VaultRef) -> Result<Checkpoint, Status> {
     let request = v1::GetCheckpointRequest { fresh: true, ..about(vault) };
@@ -32,7 +32,7 @@ async fn killed_at(cluster: &mut Cluster, vault: VaultRef, points: &Points, poin
     points.set(&format!("{point}=pause\n")).await;
     let node = cluster.node(0);
     let height = node.put_with_retry(vault, point, b"value").await;
-    let answer = tokio::time::timeout(ANSWER_MAX, fresh_note(&node, vault)).await;
+    let answer = tokio::time::timeout(RESPONSE_MAX, fresh_note(&node, vault)).await;
     if let Ok(Ok(note)) = answer {
         panic!("a checkpoint of {} blocks was sent at {point}", note.size);
     }

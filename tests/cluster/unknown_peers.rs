@@ -317,7 +317,7 @@ async fn join_secret_is_required_to_replace_lost_node() {
     let mut rogue = cluster.spare("rogue");
     rogue.name.clone_from(&cluster.servers[2].spec().name);
 
-    let said = refusal_of(&mut Server::start(rogue.clone()).unwrap()).await;
+    let said = rejection_of(&mut Server::start(rogue.clone()).unwrap()).await;
     assert!(said.contains("UNPROVED") && said.contains("LEDGER_JOIN_SECRET_FILE"), "{said}");
     // With a different secret, it treats our nodes as unknown peers too.
     let wrong = ("LEDGER_JOIN_SECRET_FILE".to_owned(), file("wrong", "a guess at the secret"));

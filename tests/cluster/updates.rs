@@ -79,7 +79,7 @@ async fn upgrade_can_be_rolled_back_until_feature_level_is_raised() {
     cluster.servers[1].stop().await.unwrap();
     install(cluster.servers[1].spec_mut(), THIS_RELEASE);
     cluster.servers[1].resume().unwrap();
-    let said = refusal_of(&mut cluster.servers[1]).await;
+    let said = rejection_of(&mut cluster.servers[1]).await;
     assert!(said.contains(&refusal), "{said}");
     install(cluster.servers[1].spec_mut(), NEXT_RELEASE);
     cluster.resume(1).await;
@@ -98,7 +98,7 @@ async fn new_cluster_uses_latest_feature_level_and_rejects_older_release() {
 
     install(&mut spec, THIS_RELEASE);
     let mut older = Server::start(spec).unwrap();
-    let said = refusal_of(&mut older).await;
+    let said = rejection_of(&mut older).await;
     assert!(said.contains(&format!("the cluster has feature level {NEXT_RELEASE}")), "{said}");
     install(older.spec_mut(), NEXT_RELEASE);
     older.resume().unwrap();

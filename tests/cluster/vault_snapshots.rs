@@ -109,7 +109,7 @@ async fn vault_snapshot_can_be_imported() {
     assert_eq!(exported(&tool, copy, ""), text);
 
     snapshot_through_cli(&cluster, &tool, vault).await;
-    are_refused(&cluster, vault).await;
+    are_rejected(&cluster, vault).await;
     system_and_namespace_snapshots_work(&cluster, vault).await;
 }
 
@@ -136,15 +136,15 @@ async fn snapshot_through_cli(cluster: &Cluster, tool: &Tool, vault: VaultRef) {
     tool.refuses("import -n 1 -v 2 taken.jsonl", 2, &["its manifest"]);
 }
 
-async fn are_refused(cluster: &Cluster, vault: VaultRef) {
+async fn are_rejected(cluster: &Cluster, vault: VaultRef) {
     for node in cluster.nodes() {
         let unknown = VaultRef { vault: VaultId(4_711), ..vault };
-        assert_refused(snapshot(&node, unknown).await, Code::NotFound, "VAULT_NOT_FOUND");
+        assert_rejected(snapshot(&node, unknown).await, Code::NotFound, "VAULT_NOT_FOUND");
         let unknown = VaultRef { namespace: NamespaceId(4_711), vault: VaultId(0) };
-        assert_refused(snapshot(&node, unknown).await, Code::NotFound, "NAMESPACE_NOT_FOUND");
+        assert_rejected(snapshot(&node, unknown).await, Code::NotFound, "NAMESPACE_NOT_FOUND");
         let nothing = v1::CreateSnapshotRequest::default();
         let refused = node.admin().create_snapshot(nothing).await;
-        assert_refused(refused, Code::InvalidArgument, "INVALID_ARGUMENT");
+        assert_rejected(refused, Code::InvalidArgument, "INVALID_ARGUMENT");
     }
 }
 
@@ -170,7 +170,7 @@ async fn vault_snapshots_are_deleted_when_vault_is_purged() {
     }
     delete_vault(&cluster.node(0), vaults[0]).await.unwrap();
     for (node, server) in cluster.nodes().iter().zip(&cluster.servers) {
-        assert_refused(snapshot(node, vaults[0]).await, Code::NotFound, "VAULT_DELETED");
+        assert_rejected(snapshot(node, vaults[0]).await, Code::NotFound, "VAULT_DELETED");
         let what = "the files of a purged vault are removed";
         until(what, async || names(server, vaults[0]), BTreeSet::is_empty).await;
         assert_eq!(names(server, vaults[1]).len(), 2, "the other vault's snapshot is kept");
@@ -252,7 +252,7 @@ async fn vault_snapshot_leaves_no_files_when_interrupted() {
     let node = bench.cluster.node(0);
     // A client that disconnects. Until then, its request occupies the only slot.
     let asked = bench.begin(late).await;
-    assert_refused(snapshot(&node, killed).await, Code::ResourceExhausted, "OVERLOADED");
+    assert_rejected(snapshot(&node, killed).await, Code::ResourceExhausted, "OVERLOADED");
     asked.abort();
     bench.assert_left_nothing(late).await;
     // A deadline that expires meanwhile.
@@ -264,7 +264,7 @@ async fn vault_snapshot_leaves_no_files_when_interrupted() {
     let asked = bench.begin(deleted).await;
     delete_vault(&node, deleted).await.unwrap();
     bench.set(true).await;
-    assert_refused(asked.await.unwrap(), Code::NotFound, "VAULT_DELETED");
+    assert_rejected(asked.await.unwrap(), Code::NotFound, "VAULT_DELETED");
     bench.assert_left_nothing(deleted).await;
     // Kill the server while a snapshot is in progress.
     let asked = bench.begin(killed).await;

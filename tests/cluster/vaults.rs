@@ -56,7 +56,7 @@ async fn writes_do_not_create_namespaces(node: &Node) {
         node.reads().list_entities(naming(nowhere)).await.map(drop),
         node.reads().list_relationships(naming(nowhere)).await.map(drop),
     ] {
-        assert_refused(answer, Code::NotFound, "NAMESPACE_NOT_FOUND");
+        assert_rejected(answer, Code::NotFound, "NAMESPACE_NOT_FOUND");
     }
 }
 
@@ -249,10 +249,10 @@ async fn namespaces_are_reported_as_listed(node: &Node, listed: &[v1::GetNamespa
         assert!(reported.created_at.is_some_and(|time| time.seconds > 0), "{reported:?}");
     }
     let refused = get(Lookup::Name("nobody".to_owned())).await;
-    assert_refused(refused, Code::NotFound, "NAMESPACE_NOT_FOUND");
+    assert_rejected(refused, Code::NotFound, "NAMESPACE_NOT_FOUND");
     let vault_id = Some(v1::VaultId { id: 4_711 });
     let request = v1::GetVaultRequest { namespace_id: listed[0].namespace_id, vault_id };
-    assert_refused(node.admin().get_vault(request).await, Code::NotFound, "VAULT_NOT_FOUND");
+    assert_rejected(node.admin().get_vault(request).await, Code::NotFound, "VAULT_NOT_FOUND");
 }
 
 /// Nine shards on three nodes are balanced: no node leads more than four or fewer than two.

@@ -253,17 +253,17 @@ const LIES: &[Lie] = &[
 async fn scene_of_one() -> Scene {
     let scene = Scene::new(&bundle()).await;
     honest(TIP).serve(&scene.node);
-    PROVED.iter().for_each(|line| assert_believed(&scene, line));
+    PROVED.iter().for_each(|line| assert_trusted(&scene, line));
     scene
 }
 
-fn assert_believed(scene: &Scene, line: &str) {
+fn assert_trusted(scene: &Scene, line: &str) {
     let answer = scene.says(line);
     assert!(answer.contains("verified"), "{line}: {answer}");
 }
 
 /// Asserts that the command fails verification, and prints and stores nothing from the forged response.
-fn assert_refused(scene: &Scene, name: &str, line: &str, words: &str) -> ToolOutput {
+fn assert_rejected(scene: &Scene, name: &str, line: &str, words: &str) -> ToolOutput {
     let before = scene.remembered();
     let said = scene.run(line);
     assert_eq!(said.exit_code, REFUSED, "{name}: {line}: {said:?}");
@@ -281,10 +281,10 @@ async fn forged_responses_are_rejected_with_precise_errors() {
     for Lie { name, lines, words, report } in LIES {
         report(&scene);
         for line in *lines {
-            assert_refused(&scene, name, line, words);
+            assert_rejected(&scene, name, line, words);
         }
         honest(TIP).serve(&scene.node);
-        lines.iter().for_each(|line| assert_believed(&scene, line));
+        lines.iter().for_each(|line| assert_trusted(&scene, line));
     }
 }
 
@@ -301,7 +301,7 @@ async fn fork_evidence_keeps_both_checkpoints() {
     for (name, blocks) in [("a fork of the same length", TIP), ("a longer fork", TIP + 2)] {
         with_vault(forked(blocks)).serve(&scene.node);
         for line in PROVED {
-            let said = assert_refused(&scene, name, line, "FORK detected in the log of vault 7/9");
+            let said = assert_rejected(&scene, name, line, "FORK detected in the log of vault 7/9");
             let evidence = evidence(&said);
             assert_eq!(evidence.parent().unwrap(), scene.state(), "{line}");
             let [first, second] = convicting(&evidence, &bundle());
@@ -312,7 +312,7 @@ async fn fork_evidence_keeps_both_checkpoints() {
         }
     }
     honest(TIP).serve(&scene.node);
-    PROVED.iter().for_each(|line| assert_believed(&scene, line));
+    PROVED.iter().for_each(|line| assert_trusted(&scene, line));
 }
 
 /// Additional cosigners, each with the age of its signature in seconds.
@@ -332,7 +332,7 @@ async fn single_dishonest_node_cannot_meet_threshold() {
     let scene = Scene::new(&bundle_of(&[1, 2, 3], Threshold::Majority)).await;
     let truth = || cluster_of_three(&[(3, 0)]);
     truth().serve(&scene.node);
-    PROVED.iter().for_each(|line| assert_believed(&scene, line));
+    PROVED.iter().for_each(|line| assert_trusted(&scene, line));
     let too_few = "checkpoint is not trusted: too few valid cosignatures: got 1, need 2";
     let cosigned: [(&str, Cosigners, &str); 4] = [
         ("one signature", &[], "\n"),
@@ -347,16 +347,16 @@ async fn single_dishonest_node_cannot_meet_threshold() {
     for (name, cosigned_by, why) in cosigned {
         cluster_of_three(cosigned_by).serve(&scene.node);
         for line in PROVED {
-            assert_refused(&scene, name, line, &format!("{too_few}{why}"));
+            assert_rejected(&scene, name, line, &format!("{too_few}{why}"));
         }
     }
     // A `_system` vault that only the bad node signs.
     honest(TIP).serve(&scene.node);
     for line in PROVED {
-        assert_refused(&scene, "metadata signed by only one node", line, too_few);
+        assert_rejected(&scene, "metadata signed by only one node", line, too_few);
     }
     truth().serve(&scene.node);
-    PROVED.iter().for_each(|line| assert_believed(&scene, line));
+    PROVED.iter().for_each(|line| assert_trusted(&scene, line));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -381,7 +381,7 @@ async fn bundle_with_lower_threshold_requires_manual_install() {
     let file = scene.folder.path().join("cluster.trust");
     assert_eq!(read_bundle(&file).unwrap(), Some(first));
     write_bundle(&file, &second).unwrap();
-    assert_believed(&scene, "get --key config");
+    assert_trusted(&scene, "get --key config");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -119,7 +119,7 @@ fn lookup_failure(error: ClientError) -> Failure {
 
 /// Maps the audit's outcome to an exit code.
 fn ended(audit: &Audit) -> Result<(), Failure> {
-    let first_obstacle = || audit.obstacles().first().map_or(String::new(), ToString::to_string);
+    let first_blocker = || audit.obstacles().first().map_or(String::new(), ToString::to_string);
     match audit.outcome() {
         AuditOutcome::Verified => Ok(()),
         AuditOutcome::Tampered => {
@@ -127,8 +127,8 @@ fn ended(audit: &Audit) -> Result<(), Failure> {
             let first = audit.findings().first().map_or(String::new(), |one| one.kind.to_string());
             Err(Failure::refused(format!("{count} findings; first finding: {first}")))
         }
-        AuditOutcome::Unavailable => Err(Failure::unavailable(first_obstacle())),
-        AuditOutcome::Incomplete => Err(Failure::incomplete(first_obstacle())),
+        AuditOutcome::Unavailable => Err(Failure::unavailable(first_blocker())),
+        AuditOutcome::Incomplete => Err(Failure::incomplete(first_blocker())),
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{stdio, vault_lookup};
 const COLUMNS: &[&str] = &["node", "state", "block", "state root"];
 
 /// Request timeout for a node that has just responded to a status request.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+const RESPONSE_TIME: Duration = Duration::from_secs(1);
 
 /// State of a vault's replica, as reported by its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -113,7 +113,7 @@ async fn query_replicas(
 ) -> Vec<(String, Result<v1::HealthCheckResponse, ClientError>)> {
     let mut asking = JoinSet::new();
     for node in status.reachable_nodes() {
-        let (client, name) = (client.with_deadline(ANSWER_TIME), node.name.clone());
+        let (client, name) = (client.with_deadline(RESPONSE_TIME), node.name.clone());
         let address = node.address.clone();
         asking.spawn(async move { (name, client.vault_health_of(&address, vault).await) });
     }

@@ -12,7 +12,7 @@ use crate::wire::{digest, wire_consistency, wire_vault};
 
 /// An entity's value as reported by a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReadAnswer {
+pub struct ReadResponse {
     /// The value; `None` if there is no such entity or it has expired.
     pub value: Option<Vec<u8>>,
     /// The height of the read.
@@ -53,7 +53,7 @@ impl Client {
         vault: VaultRef,
         key: &str,
         consistency: Consistency,
-    ) -> Result<ReadAnswer, ClientError> {
+    ) -> Result<ReadResponse, ClientError> {
         let (namespace_id, vault_id) = wire_vault(vault)?;
         let request = v1::ReadRequest {
             namespace_id,
@@ -63,7 +63,7 @@ impl Client {
         };
         let route = Route::of_read(vault, consistency);
         let answer = self.transport.call_at(method::READ, route, &request).await?;
-        Ok(ReadAnswer { value: answer.value, height: answer.block_height })
+        Ok(ReadResponse { value: answer.value, height: answer.block_height })
     }
 
     /// Reads several entities at one height without verification; see [`Client::verified_get`].

@@ -149,7 +149,7 @@ impl<'a> ShardView<'a> {
             format!("disk space is low on {}", self.nodes_with(|one| one.is_disk_low()))
         } else if is_stopped {
             let nodes = self.nodes_with(|one| one.status.is_stopped);
-            self.all_damaged()
+            self.all_corrupt()
                 .unwrap_or_else(|| format!("replica is corrupt and stopped on {nodes}"))
         } else if leader.is_none() && !self.has_quorum(|one| !one.status.is_leaderless) {
             let nodes = self.nodes_with(|one| one.status.is_leaderless);
@@ -185,13 +185,13 @@ impl<'a> ShardView<'a> {
             .map(|(has, text)| format!("{text} {}", self.nodes_with(*has)));
         let is_electing =
             self.leader().is_none() && self.replicas.values().any(|one| !one.status.is_asleep);
-        self.all_damaged()
+        self.all_corrupt()
             .or(fault)
             .or_else(|| self.under_replication())
             .or_else(|| is_electing.then(|| "leader election in progress".to_owned()))
     }
 
-    fn all_damaged(&self) -> Option<String> {
+    fn all_corrupt(&self) -> Option<String> {
         let text = "every replica is corrupt; see docs/operations/vault-repair.md";
         self.replicas.values().all(Replica::is_damaged).then(|| text.to_owned())
     }

@@ -239,9 +239,9 @@ enum StreamError {
 
 impl StreamError {
     fn of_opening(status: Status) -> StreamError {
-        let is_refusal = matches!(Failure::from_status(&status), Failure::Refused(_));
+        let is_rejection = matches!(Failure::from_status(&status), Failure::Refused(_));
         match status.code() {
-            Code::ResourceExhausted | Code::Unimplemented if is_refusal => StreamError::Refused,
+            Code::ResourceExhausted | Code::Unimplemented if is_rejection => StreamError::Refused,
             _ => StreamError::Failed(status),
         }
     }
@@ -308,7 +308,7 @@ fn handle_response(
     match message.result {
         Some(Answer::Answer(answer)) => entry.answered(answer),
         Some(Answer::Refusal(refusal)) => {
-            shared.failed(entry, node, Failure::refused(ServerError::from_refusal(refusal)));
+            shared.failed(entry, node, Failure::refused(ServerError::from_rejection(refusal)));
         }
         None => {
             shared.failed(entry, node, Failure::Broken("received an empty response".to_owned()))

@@ -15,7 +15,7 @@ use crate::error::ClientError;
 use crate::state_files::secret_text;
 
 /// Request metadata key: the maximum response size that the client accepts, in bytes.
-const ANSWER_BYTES: &str = "x-ledger-answer-bytes-max";
+const RESPONSE_BYTES: &str = "x-ledger-answer-bytes-max";
 /// The file with a client's own secret in its state directory.
 const SECRET_FILE: &str = "client.secret";
 /// Minimum length of a configured secret.
@@ -81,7 +81,7 @@ impl Identity {
 
     /// Adds the client's secret and maximum response size to the request metadata.
     pub(crate) fn introduce(&self, metadata: &mut MetadataMap) {
-        metadata.insert(ANSWER_BYTES, AsciiMetadataValue::from(ANSWER_BYTES_MAX));
+        metadata.insert(RESPONSE_BYTES, AsciiMetadataValue::from(ANSWER_BYTES_MAX));
         if let Some(secret) = &self.secret {
             metadata.insert(CLIENT_SECRET, secret.clone());
         }

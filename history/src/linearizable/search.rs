@@ -125,14 +125,14 @@ fn reported(operation: &Operation) -> Option<&[u8]> {
 
 fn effect(operation: &Operation, numbers: &BTreeMap<&[u8], RegisterValue>) -> Option<Effect> {
     let number = |value: &[u8]| numbers.get(value).copied().unwrap_or(UNSEEN);
-    let is_refused =
+    let is_rejected =
         matches!(&operation.outcome, Outcome::Done { answer: Answer::ConditionFailed, .. });
     Some(match &operation.call {
         Call::Set(value) => Effect::Put(number(value)),
         Call::Delete => Effect::Put(ABSENT),
-        Call::Create(_) if is_refused => Effect::SeeOther(ABSENT),
+        Call::Create(_) if is_rejected => Effect::SeeOther(ABSENT),
         Call::Create(value) => Effect::Create(number(value)),
-        Call::Replace { expected, .. } if is_refused => Effect::SeeOther(number(expected)),
+        Call::Replace { expected, .. } if is_rejected => Effect::SeeOther(number(expected)),
         Call::Replace { expected, value } => Effect::Replace(number(expected), number(value)),
         Call::Read => match &operation.outcome {
             Outcome::Done { answer: Answer::Value(value), .. } => {

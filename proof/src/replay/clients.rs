@@ -39,7 +39,7 @@ impl Clients {
             findings.push(FindingKind::Sequence { client: name.clone(), expected, found });
         }
         if let Some(asked) = asked.filter(|asked| *asked != found) {
-            findings.push(FindingKind::SequenceAsked { client: name.clone(), asked, found });
+            findings.push(FindingKind::SequenceRequested { client: name.clone(), asked, found });
         }
         if client.is_keyed != is_keyed {
             findings.push(FindingKind::ContractMixed { client: name.clone() });

@@ -87,7 +87,7 @@ pub enum FindingKind {
     #[error("client {client} has sequence number {found}, expected {expected}")]
     Sequence { client: String, expected: u64, found: u64 },
     #[error("client {client} requested sequence number {asked}, but was assigned {found}")]
-    SequenceAsked { client: String, asked: u64, found: u64 },
+    SequenceRequested { client: String, asked: u64, found: u64 },
     #[error("client {client} mixed idempotency keys and sequence numbers")]
     ContractMixed { client: String },
     #[error("the relationship exceeds the state key size limit")]
@@ -136,7 +136,7 @@ impl FindingKind {
             FindingKind::TransactionTime { .. } => "transaction_time",
             FindingKind::NotOfDirectory { .. } => "not_of_directory",
             FindingKind::Sequence { .. } => "sequence",
-            FindingKind::SequenceAsked { .. } => "sequence_asked",
+            FindingKind::SequenceRequested { .. } => "sequence_asked",
             FindingKind::ContractMixed { .. } => "contract_mixed",
             FindingKind::RelationshipTooLong => "relationship_too_long",
             FindingKind::ConditionFailed { .. } => "condition_failed",
@@ -161,7 +161,9 @@ impl FindingKind {
             | FindingKind::TransactionTime { expected, found }
             | FindingKind::StateKeys { expected, found }
             | FindingKind::Sequence { expected, found, .. }
-            | FindingKind::SequenceAsked { asked: expected, found, .. } => both(expected, found),
+            | FindingKind::SequenceRequested { asked: expected, found, .. } => {
+                both(expected, found)
+            }
             FindingKind::TransactionCount { expected, found } => both(expected, found),
             FindingKind::PreviousHash { expected, found }
             | FindingKind::TransactionRoot { expected, found }

@@ -253,7 +253,7 @@ mod tests {
             ),
         ) {
             let (mut trie, mut naively) = (Trie::default(), BTreeMap::new());
-            for (key, is_put, number, is_asked) in steps {
+            for (key, is_put, number, is_requested) in steps {
                 if is_put {
                     trie.insert(&key, record(number));
                     naively.insert(key, record(number));
@@ -265,7 +265,7 @@ mod tests {
                     naively.iter().map(|(key, record)| (&key[..], record)).collect();
                 prop_assert_eq!(trie.iter().collect::<Vec<_>>(), entries.clone());
                 prop_assert_eq!(trie.len(), entries.len());
-                if is_asked {
+                if is_requested {
                     prop_assert_eq!(trie.root(), naive(&entries));
                 }
             }

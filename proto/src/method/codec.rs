@@ -29,11 +29,11 @@ thread_local! {
     static DECODED_BYTES: Cell<u64> = const { Cell::new(0) };
 }
 
-static REFUSED_MESSAGES: AtomicU64 = AtomicU64::new(0);
+static REJECTED_MESSAGES: AtomicU64 = AtomicU64::new(0);
 
 /// Number of messages that this process rejected because they had too many elements.
-pub fn refused_messages() -> u64 {
-    REFUSED_MESSAGES.load(Ordering::Relaxed)
+pub fn rejected_messages() -> u64 {
+    REJECTED_MESSAGES.load(Ordering::Relaxed)
 }
 
 /// Approximate memory in bytes of all messages decoded on this thread so far. The difference between two calls is what
@@ -124,7 +124,7 @@ impl<U: BoundedMessage> Decoder for BoundedDecoder<U> {
         let scan = match scan(U::SHAPE, message.chunk(), U::ELEMENTS_MAX) {
             Ok(scan) if message.chunk().len() == len => scan,
             Err(refused @ ElementError::TooMany { .. }) => {
-                REFUSED_MESSAGES.fetch_add(1, Ordering::Relaxed);
+                REJECTED_MESSAGES.fetch_add(1, Ordering::Relaxed);
                 return Err(Status::invalid_argument(format!("{TOO_MANY_ELEMENTS}{refused}")));
             }
             Ok(_) => return Err(Status::internal("the message buffer is not contiguous")),

@@ -5,7 +5,7 @@
 
 use super::layout::{Layout, Measure};
 use super::receivers::{Opening, Receivers, Shortage, Urgency};
-use super::{OBSTACLES_MAX, PlanBlocker, PlanReason, ReplicaChange};
+use super::{BLOCKERS_MAX, PlanBlocker, PlanReason, ReplicaChange};
 
 /// The changes planned so far, and the resulting layout.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ impl Draft<'_> {
         Draft {
             receivers: Receivers::new(layout, Measure::Bytes),
             changes: Vec::new(),
-            obstacles: layout.obstacles.iter().take(OBSTACLES_MAX).cloned().collect(),
+            obstacles: layout.obstacles.iter().take(BLOCKERS_MAX).cloned().collect(),
             is_waiting: false,
             layout,
         }
@@ -42,7 +42,7 @@ impl Draft<'_> {
         remove: &[usize],
         reason: PlanReason,
     ) -> bool {
-        if let Some(refusal) = self.layout.find_refusal(shard, add, remove) {
+        if let Some(refusal) = self.layout.find_rejection(shard, add, remove) {
             self.note(refusal);
             return false;
         }
@@ -91,7 +91,7 @@ impl Draft<'_> {
 
     /// Records why a needed change is blocked.
     pub(super) fn note(&mut self, refusal: PlanBlocker) {
-        if self.obstacles.len() < OBSTACLES_MAX && !self.obstacles.contains(&refusal) {
+        if self.obstacles.len() < BLOCKERS_MAX && !self.obstacles.contains(&refusal) {
             self.obstacles.push(refusal);
         }
     }

@@ -362,7 +362,7 @@ impl Layout {
     }
 
     /// Why the change must not start, if it could stall halfway because of an unresponsive node.
-    pub(super) fn find_refusal(
+    pub(super) fn find_rejection(
         &self,
         shard: usize,
         add: &[usize],
@@ -409,7 +409,7 @@ impl Layout {
         reason: PlanReason,
     ) -> ReplicaChange {
         assert_eq!(
-            self.find_refusal(index, add, remove),
+            self.find_rejection(index, add, remove),
             None,
             "the change must be able to complete"
         );

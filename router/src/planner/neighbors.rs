@@ -31,7 +31,7 @@ impl Draft<'_> {
             }
             let bytes = self.layout.weight(shard, Measure::Bytes);
             let obstacle =
-                coming.iter().find_map(|node| self.layout.obstacle_of(*node, neighbor, bytes));
+                coming.iter().find_map(|node| self.layout.blocker_of(*node, neighbor, bytes));
             let is_busy = |node: &usize| self.layout.nodes[*node].incoming >= INCOMING_PER_NODE_MAX;
             if let Some(obstacle) = obstacle {
                 self.note(obstacle);
@@ -54,7 +54,7 @@ impl Layout {
     }
 
     /// Why a node of `neighbor` cannot take a replica of this size, ignoring the limit on incoming replicas.
-    fn obstacle_of(&self, node: usize, neighbor: usize, bytes: u64) -> Option<PlanBlocker> {
+    fn blocker_of(&self, node: usize, neighbor: usize, bytes: u64) -> Option<PlanBlocker> {
         let (shard, id) = (self.shards[neighbor].id, self.nodes[node].id);
         if !self.nodes[node].is_eligible {
             return Some(PlanBlocker::NodeUnavailable { shard, node: id });
@@ -78,6 +78,6 @@ pub fn check_nodes(
     let there = layout.voting_nodes(target);
     let mut coming = there.iter().filter(|node| !here.contains(node));
     let obstacle =
-        coming.find_map(|node| layout.obstacle_of(*node, target, bytes.saturating_add(LOG_BYTES)));
+        coming.find_map(|node| layout.blocker_of(*node, target, bytes.saturating_add(LOG_BYTES)));
     obstacle.map_or(Ok(()), Err)
 }

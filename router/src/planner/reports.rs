@@ -208,8 +208,8 @@ impl ReportTable {
         let is_first = self.epochs.is_empty();
         let epochs = shards.iter().map(|shard| {
             let before = self.epochs.get(&shard.id).filter(|before| before.epoch == shard.epoch);
-            let is_founded = is_first && shard.epoch == FIRST_EPOCH;
-            let since = before.map_or((!is_founded).then_some(now), |before| before.since);
+            let is_bootstrapped = is_first && shard.epoch == FIRST_EPOCH;
+            let since = before.map_or((!is_bootstrapped).then_some(now), |before| before.since);
             (shard.id, EpochRecord { epoch: shard.epoch, since })
         });
         self.epochs = epochs.collect();

@@ -583,8 +583,8 @@ impl PartRun<'_> {
             // A snapshot from a later owner has already been installed.
             Some(row) if row.owner != self.shard => wrong_shard(Some(row.owner_epoch)),
             Some(row) => {
-                let is_refused = row.status.is_deleted() && !scope.deleted;
-                Ok(is_refused.then_some(CommandResult::VaultDeleted))
+                let is_rejected = row.status.is_deleted() && !scope.deleted;
+                Ok(is_rejected.then_some(CommandResult::VaultDeleted))
             }
         }
     }

@@ -87,8 +87,8 @@ pub(crate) trait ReplicatedCommand: Sized {
         line: OwnedRow,
         owner_epoch: OwnerEpoch,
     ) -> Option<CommandResult> {
-        let is_refused = line.state == OwnedState::Released || line.owner_epoch != owner_epoch;
-        is_refused.then_some(CommandResult::WrongShard { owner_epoch: Some(line.owner_epoch) })
+        let is_rejected = line.state == OwnedState::Released || line.owner_epoch != owner_epoch;
+        is_rejected.then_some(CommandResult::WrongShard { owner_epoch: Some(line.owner_epoch) })
     }
 
     /// Applies the command. Must depend only on the state and the log, so that all replicas agree. An error stops the

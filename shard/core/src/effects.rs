@@ -9,7 +9,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId};
 use crate::entry::LogEntry;
 use crate::lease::Lease;
 pub use crate::raft_state::{ConfState, HardState, Replica};
-use crate::refused_message::RefusedMessage;
+use crate::refused_message::RejectedMessage;
 use crate::snapshot::{SnapshotId, SnapshotManifest};
 
 /// The executor's handle for one waiting request; the core only passes it back.
@@ -168,12 +168,12 @@ pub enum Input {
     /// Report when a read that starts now can be served from the local state.
     Read {
         shard: ShardId,
-        /// Identifies the request in its single [`ReadAnswer`].
+        /// Identifies the request in its single [`ReadResponse`].
         token: Token,
         /// Monotonic milliseconds after which the request has expired.
         deadline_ms: u64,
     },
-    /// Report with a [`ReadAnswer`] when the index of a [`crate::lease::LeaseRead`] is applied.
+    /// Report with a [`ReadResponse`] when the index of a [`crate::lease::LeaseRead`] is applied.
     AwaitApplied { shard: ShardId, token: Token, index: u64 },
     /// A message arrived.
     Message { from: NodeId, message: RaftMessage },
@@ -261,7 +261,7 @@ pub enum Input {
     /// An [`InstallSnapshot`] that replaces the log failed. The replica starts again from its rows, as after a crash.
     NotInstalled { shard: ShardId },
     /// Rows of the shard's log cannot be read. The entries that it still needs are in memory.
-    LogDamaged { shard: ShardId },
+    LogCorrupt { shard: ShardId },
     /// Log entries that a [`FetchLog`] requested can no longer be read.
     LogUnreadable {
         shard: ShardId,
@@ -432,7 +432,7 @@ pub struct ProposedCommand {
 
 /// Response to a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ReadAnswer {
+pub struct ReadResponse {
     /// Token that identifies the read request.
     pub token: Token,
     /// The applied index, which is at or above the read index, or the rejection.
@@ -556,7 +556,7 @@ pub struct Effects {
     pub proposed: Vec<ProposedCommand>,
     /// Requests that end without being applied.
     pub replies: Vec<Reply>,
-    pub reads: Vec<ReadAnswer>,
+    pub reads: Vec<ReadResponse>,
     /// Entries to read from disk.
     pub fetches: Vec<FetchLog>,
     pub snapshots: Vec<CreateSnapshot>,
@@ -573,7 +573,7 @@ pub struct Effects {
     /// Shards whose role, term, leader, members, snapshot or quiescence changed.
     pub changed: Vec<ReplicaStatus>,
     /// Rejected messages of other nodes, and why.
-    pub refused: Vec<RefusedMessage>,
+    pub refused: Vec<RejectedMessage>,
     /// How many of the `messages` are Raft heartbeats.
     pub heartbeats: u64,
 }

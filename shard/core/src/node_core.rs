@@ -12,7 +12,7 @@ use ledger_types::{NodeId, ReplicaId, ShardId};
 
 use crate::core_config::CoreConfig;
 use crate::effects::{
-    Effects, Input, Now, RaftMessage, ReadAnswer, Refusal, ReplicaBoot, ReplicaStatus, Reply,
+    Effects, Input, Now, RaftMessage, ReadResponse, Refusal, ReplicaBoot, ReplicaStatus, Reply,
     StoppedReplica,
 };
 use crate::peers::{Peers, Ping};
@@ -106,11 +106,11 @@ impl NodeCore {
             },
             Input::Read { shard, token, deadline_ms } => match self.visit(shard) {
                 Some(replica) => replica.read(token, deadline_ms),
-                None => effects.reads.push(ReadAnswer { token, result: Err(Refusal::NoReplica) }),
+                None => effects.reads.push(ReadResponse { token, result: Err(Refusal::NoReplica) }),
             },
             Input::AwaitApplied { shard, token, index } => match self.visit(shard) {
                 Some(replica) => replica.await_applied(token, index),
-                None => effects.reads.push(ReadAnswer { token, result: Err(Refusal::NoReplica) }),
+                None => effects.reads.push(ReadResponse { token, result: Err(Refusal::NoReplica) }),
             },
             Input::Message { from, message } => self.message(from, now, &message, effects),
             Input::Persisted { shard, ready } => self.started(shard).persisted(ready, effects),
@@ -142,7 +142,7 @@ impl NodeCore {
                 None => effects.discards.push((shard, id)),
             },
             Input::Damaged { shard, is_stopped } => self.tell(shard, |one| one.damaged(is_stopped)),
-            Input::LogDamaged { shard } => self.tell(shard, |one| one.log_damaged(effects)),
+            Input::LogCorrupt { shard } => self.tell(shard, |one| one.log_corrupt(effects)),
             Input::NameMembers { shard, members } => {
                 self.tell(shard, |one| one.name_members(&members));
             }

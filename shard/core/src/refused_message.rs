@@ -41,7 +41,7 @@ impl MessageFault {
 /// A rejected message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "fields are named after what they hold")]
-pub struct RefusedMessage {
+pub struct RejectedMessage {
     pub shard: ShardId,
     pub from: NodeId,
     pub fault: MessageFault,

@@ -43,7 +43,7 @@ use crate::effects::{
 };
 use crate::entry::{EntryKind, LogEntry};
 use crate::peers::Peers;
-use crate::refused_message::RefusedMessage;
+use crate::refused_message::RejectedMessage;
 
 use closing::Closing;
 use invariants::check_hard_state;
@@ -206,7 +206,7 @@ impl RaftReplica {
                 // It may be from a new, unknown leader, which is accepted only once the old one is unresponsive.
                 self.note_activity();
                 let shard = self.shard;
-                effects.refused.push(RefusedMessage { shard, from, fault });
+                effects.refused.push(RejectedMessage { shard, from, fault });
                 return self.ask_members(effects);
             }
         };

@@ -137,14 +137,14 @@ impl StateView for MemoryRows {
 
 /// A view in which one row is unreadable.
 #[cfg(test)]
-pub(crate) struct DamagedRows {
+pub(crate) struct CorruptRows {
     pub rows: MemoryRows,
     /// The key of the unreadable row.
     pub damaged: Vec<u8>,
 }
 
 #[cfg(test)]
-impl StateView for DamagedRows {
+impl StateView for CorruptRows {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, ReadFault> {
         match key == self.damaged {
             true => Err(ReadFault::Io("bad block".to_owned())),

@@ -58,7 +58,7 @@ impl EventLoop {
         if now_ms >= self.proposals.next_shed_ms {
             self.proposals.next_shed_ms = now_ms + SHED_INTERVAL_MS;
             for proposal in self.proposals.queue.shed(now_ms) {
-                self.metrics.refused_busy.fetch_add(1, Ordering::Relaxed);
+                self.metrics.rejected_busy.fetch_add(1, Ordering::Relaxed);
                 proposal.waiting.answer(Err(Refusal::Busy));
             }
         }

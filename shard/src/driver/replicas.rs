@@ -197,7 +197,7 @@ pub(super) fn shard_of(input: &Input) -> Option<ShardId> {
         | &Input::Forgot { shard, .. }
         | &Input::Repaired { shard, .. }
         | &Input::NotInstalled { shard }
-        | &Input::LogDamaged { shard }
+        | &Input::LogCorrupt { shard }
         | &Input::LogUnreadable { shard, .. }
         | &Input::SnapshotFetched { shard, .. } => Some(shard),
         Input::Unreachable(_)

@@ -19,7 +19,7 @@ use crate::store::{BadBlock, Store, StoreError};
 /// Maximum number of corrupt blocks checked per vault and column family.
 const BLOCKS_MAX: usize = 1024;
 /// Bytes read at a time.
-const PIECE_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// The rows of a column family that a shard is about to replace.
 pub(super) struct ReplacedRows<'a> {
@@ -57,7 +57,7 @@ impl ReplacedRows<'_> {
         let (from, to) = vault_range(vault);
         let mut next = Some(from);
         while let Some(from) = next {
-            match read_piece(self.store, self.family, &from..&to, PIECE_BYTES) {
+            match read_piece(self.store, self.family, &from..&to, CHUNK_BYTES) {
                 Ok((_, rest)) => next = rest,
                 Err(error) => return BadBlock::in_text(&error.to_string()),
             }
@@ -152,7 +152,7 @@ mod tests {
         let store = open_store(directory.path());
         let is_readable = || {
             let (from, to) = (vault_range(vaults[0]).0, vault_range(vaults[2]).1);
-            read_piece(&store, family, &from..&to, PIECE_BYTES).is_ok()
+            read_piece(&store, family, &from..&to, CHUNK_BYTES).is_ok()
         };
         // The owner of the second vault may have adopted the third after its rebuild; the third must still be replaced.
         for (vault, is_last) in [(vaults[1], false), (vaults[0], false), (vaults[2], true)] {

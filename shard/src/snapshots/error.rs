@@ -83,7 +83,7 @@ fn next_text(next: Option<(u32, u64)>) -> String {
 
 impl SnapshotError {
     /// True if the error is caused by corrupt rows in the local store.
-    pub(super) fn is_damage(&self) -> bool {
+    pub(super) fn is_corruption(&self) -> bool {
         matches!(
             self,
             SnapshotError::Corrupt { .. } | SnapshotError::Read(_) | SnapshotError::Store(_)

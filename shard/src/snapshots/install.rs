@@ -191,7 +191,7 @@ impl<'a> Install<'a> {
     }
 
     /// Vaults with corrupt rows that belong to another shard, which must be repaired too.
-    pub(super) fn left_damaged(&self) -> &[(VaultRef, ShardId)] {
+    pub(super) fn left_corrupt(&self) -> &[(VaultRef, ShardId)] {
         &self.plan.left
     }
 

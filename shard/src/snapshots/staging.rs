@@ -178,7 +178,7 @@ impl Staging {
                 Ok(())
             }
             Err(error) => {
-                self.store.metrics.snapshots_refused.fetch_add(1, Ordering::Relaxed);
+                self.store.metrics.snapshots_rejected.fetch_add(1, Ordering::Relaxed);
                 warn!(shard = shard.0, index, %error, "rejected snapshot");
                 Err(error)
             }

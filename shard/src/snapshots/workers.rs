@@ -276,7 +276,7 @@ fn create(parts: &WorkerParts, wanted: &CreateSnapshot, stop: &AtomicBool) {
         Err(error) => {
             parts.metrics.snapshots_failed.fetch_add(1, Ordering::Relaxed);
             warn!(shard = shard.0, to = to.0, %error, "could not cut snapshot");
-            if error.is_damage() && !is_transient_error(&error.to_string()) {
+            if error.is_corruption() && !is_transient_error(&error.to_string()) {
                 // Another replica can create it, and repair this one.
                 parts.damages.unreadable(shard, &error.to_string());
             }
@@ -334,7 +334,7 @@ fn try_install(
     let install = |is_damaged| {
         let marker = Marker::of(wanted, is_damaged);
         let install = Install::new(&parts.store, &wanted.manifest, marker, applier)?;
-        for &(vault, owner) in install.left_damaged() {
+        for &(vault, owner) in install.left_corrupt() {
             if !parts.damages.holds(owner) {
                 parts.damages.replace(owner, &format!("vault {vault}: corrupt vault row"));
             }

@@ -112,11 +112,11 @@ pub(super) fn open_database(
     };
     if is_there {
         let options = database(config, memory, CorruptionPolicy::Refused, false);
-        refuse_unknown_families(&options, path)?;
+        reject_unknown_families(&options, path)?;
         match open(CorruptionPolicy::Refused) {
             Ok(recovered) => drop(recovered),
             // The tolerant mode then recovers the log, which has gaps only if it is corrupt as well.
-            Err(error) if is_damaged_file(&error) => {
+            Err(error) if is_corrupt_file(&error) => {
                 tracing::warn!(%error, "found corrupt SST file while opening the database");
             }
             Err(error) => return Err(engine("open", error).into()),
@@ -126,12 +126,12 @@ pub(super) fn open_database(
 }
 
 /// True if the corruption is in an SST file, not in the write-ahead log or the manifest.
-fn is_damaged_file(error: &rocksdb::Error) -> bool {
+fn is_corrupt_file(error: &rocksdb::Error) -> bool {
     error.kind() == rocksdb::ErrorKind::Corruption && error.as_ref().contains(".sst")
 }
 
 /// A newer binary may add column families; opening without them would fail with a less clear error.
-fn refuse_unknown_families(options: &Options, path: &Path) -> Result<(), OpenError> {
+fn reject_unknown_families(options: &Options, path: &Path) -> Result<(), OpenError> {
     let names = DB::list_cf(options, path);
     let names = names.map_err(|error| engine("list its column families", error))?;
     let known = |name: &String| {

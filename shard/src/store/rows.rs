@@ -281,7 +281,7 @@ impl LogGate {
         write: impl FnOnce() -> Result<(), rocksdb::Error>,
     ) -> Result<(), StoreError> {
         let mut has_failed = self.has_failed.lock();
-        refuse_after(*has_failed)?;
+        reject_after(*has_failed)?;
         let written = write();
         *has_failed = written.is_err();
         written.map_err(|error| engine("write", error))
@@ -293,16 +293,16 @@ impl LogGate {
         sync: impl FnOnce() -> Result<(), rocksdb::Error>,
     ) -> Result<(), StoreError> {
         let _only = self.syncing.lock();
-        refuse_after(*self.has_failed.lock())?;
+        reject_after(*self.has_failed.lock())?;
         let synced = sync();
         *self.has_failed.lock() |= synced.is_err();
         synced.map_err(|error| engine("sync the WAL", error))?;
         // A concurrent write that failed may have left a gap before the data that this sync was to make durable.
-        refuse_after(*self.has_failed.lock())
+        reject_after(*self.has_failed.lock())
     }
 }
 
-fn refuse_after(has_failed: bool) -> Result<(), StoreError> {
+fn reject_after(has_failed: bool) -> Result<(), StoreError> {
     match has_failed {
         false => Ok(()),
         true => {

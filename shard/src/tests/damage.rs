@@ -40,7 +40,7 @@ pub(crate) fn damage(directory: &Path, family: Family) {
 }
 
 /// Flips a bit in the incompressible value with this prefix.
-pub(crate) fn damage_value(directory: &Path, family: Family, beginning: &[u8]) {
+pub(crate) fn corrupt_value(directory: &Path, family: Family, beginning: &[u8]) {
     for path in files_of(directory, family) {
         let mut bytes = fs::read(&path).unwrap();
         let place = bytes.windows(beginning.len()).position(|part| part == beginning);
@@ -117,7 +117,7 @@ fn mends(family: Family, mode: DriverMode) -> (RunningCluster, u64) {
     all.wait_until_quiescent();
     all.assert_equal_state();
     for node in NODES.into_iter().filter(|&node| node != victim) {
-        assert_eq!(all.metrics(node).replicas_damaged, 0, "{family:?}: node {node} is intact");
+        assert_eq!(all.metrics(node).replicas_corrupt, 0, "{family:?}: node {node} is intact");
     }
     assert_compacts(all.store(victim), family);
     // A repaired state behaves like any other.
@@ -173,14 +173,14 @@ fn check_failed_install_is_retried(mode: DriverMode) {
     all.assert_equal_state();
     let metrics = all.metrics(victim);
     let groups = SHARDS.len() as u64;
-    assert_eq!((metrics.replicas_damaged, metrics.replicas_rebuilt), (groups, groups));
+    assert_eq!((metrics.replicas_corrupt, metrics.replicas_rebuilt), (groups, groups));
     // The next start has nothing left to do.
     all.kill(victim);
     all.start_node(victim);
     all.commit(&writes(written + 10, 5));
     all.wait_until_quiescent();
     all.assert_equal_state();
-    assert_eq!(all.metrics(victim).replicas_damaged, 0);
+    assert_eq!(all.metrics(victim).replicas_corrupt, 0);
 }
 
 #[test]

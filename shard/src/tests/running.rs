@@ -244,7 +244,7 @@ fn check_catch_up_by_snapshot(mode: DriverMode) {
     let metrics = |node: u64| all.nodes[&node].0.handle().metrics();
     assert!(metrics(victim).snapshots_installed >= 3, "{:?}", metrics(victim));
     let cut: u64 = NODES.iter().map(|&node| metrics(node).snapshots_created).sum();
-    assert!(cut >= 3 && NODES.iter().all(|&node| metrics(node).snapshots_refused == 0));
+    assert!(cut >= 3 && NODES.iter().all(|&node| metrics(node).snapshots_rejected == 0));
     // An installed state behaves like any other, even after a complete restart.
     for node in NODES {
         all.kill(node);

@@ -387,7 +387,7 @@ fn admission_rejects_requests_over_the_byte_limit() {
     assert!(busy(answers.last().unwrap()));
     assert!(!busy(&answers[0]));
     let metrics = leader.handle.metrics();
-    assert!(metrics.refused_busy > 0);
+    assert!(metrics.rejected_busy > 0);
     all.step();
     assert_eq!(*answers[0].lock().unwrap(), Some(Err(Refusal::Expired)));
     all.step_until("the rest is shed", |all| {

@@ -59,7 +59,7 @@ fn rebuild(store: &Store, shard: ShardId, rows: &Rows) {
 }
 
 /// Changes a byte of the first block of the newest table file.
-fn damage_newest(directory: &Path) {
+fn corrupt_newest(directory: &Path) {
     let files = fs::read_dir(directory.join("db")).unwrap().map(|file| file.unwrap().path());
     let tables = files.filter(|path| path.extension().is_some_and(|end| end == "sst"));
     let newest = tables.max().unwrap();
@@ -107,7 +107,7 @@ fn damaged(
     batch.write().unwrap();
     store.flush(&[Family::Vaults]).unwrap();
     drop(store);
-    damage_newest(directory);
+    corrupt_newest(directory);
     open_store(directory)
 }
 
@@ -125,7 +125,7 @@ fn waits_for_a_view(store: &Store) -> u32 {
     waits.get()
 }
 
-fn damage_and_repair(vaults: u64) {
+fn corrupt_and_repair(vaults: u64) {
     let directory = TempDir::new().unwrap();
     let directory = directory.path();
     let (gone, waiting) = (vault_row_key(VaultRef::new(1, 1)), VaultRef::new(1, 2));
@@ -174,21 +174,21 @@ fn damage_and_repair(vaults: u64) {
 
 #[test]
 fn repair_of_block_with_all_rows_resurrects_nothing() {
-    damage_and_repair(2);
+    corrupt_and_repair(2);
 }
 
 #[test]
 fn repair_of_block_with_some_rows_resurrects_nothing() {
-    damage_and_repair(200);
+    corrupt_and_repair(200);
 }
 
 /// A store with one SST file of these rows, whose first block is corrupt.
-fn damaged_file(directory: &Path, rows: &Rows) -> Arc<Store> {
+fn corrupt_file(directory: &Path, rows: &Rows) -> Arc<Store> {
     let store = open_store(directory);
     write(&store, rows);
     store.flush(&[Family::Vaults]).unwrap();
     drop(store);
-    damage_newest(directory);
+    corrupt_newest(directory);
     open_store(directory)
 }
 
@@ -205,7 +205,7 @@ fn repair_keeps_purged_vault_only_if_previous_owner_has_its_row() {
     ]);
     for waits in [true, false] {
         let directory = TempDir::new().unwrap();
-        let store = damaged_file(directory.path(), &Rows::from([(key.clone(), value(1))]));
+        let store = corrupt_file(directory.path(), &Rows::from([(key.clone(), value(1))]));
         let mut batch = store.batch(0);
         batch.put(Family::Raft, &raft_local_key(shard), &[1]);
         batch.write().unwrap();
@@ -229,7 +229,7 @@ fn repair_finds_last_vault_of_block_by_its_blocks() {
     let (last, next) = (VaultRef::new(1, 1), VaultRef::new(1, 2));
     // The large row ends the block, and no key lies between these two that could tell the blocks apart.
     let rows = [(vault_row_key(last), vec![1; 64 << 10]), (vault_row_key(next), value(1))];
-    let store = damaged_file(directory.path(), &Rows::from(rows));
+    let store = corrupt_file(directory.path(), &Rows::from(rows));
     let mut batch = store.batch(0);
     batch.put(Family::Blocks, &block_header_key(last, 0), &[1]);
     batch.write().unwrap();

@@ -10,9 +10,9 @@ use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::adopt_vault::{AdoptVault, ReleasedTip};
 use ledger_shard_core::command::release_vault::ReleaseVault;
 use ledger_shard_core::command::system::hand_over::{
-    HandOverDecision, HandOverEntity, MovingVault,
+    MovingVault, VaultMoveDecision, VaultMoveEntity,
 };
-use ledger_shard_core::command::system::{DecideHandOver, EndHandOver, SystemCommand};
+use ledger_shard_core::command::system::{DecideVaultMove, EndVaultMove, SystemCommand};
 use ledger_shard_core::effects::Role;
 use ledger_shard_core::query::{self, QueryError};
 use ledger_types::ShardId;
@@ -62,8 +62,8 @@ impl World {
         for record in &directory.hand_overs {
             is_step = true;
             match record.decision {
-                HandOverDecision::Open => self.decide(place, record),
-                HandOverDecision::Target(_) | HandOverDecision::Source => {
+                VaultMoveDecision::Open => self.decide(place, record),
+                VaultMoveDecision::Target(_) | VaultMoveDecision::Source => {
                     self.adopt(place, record);
                 }
             }
@@ -110,8 +110,8 @@ impl World {
     }
 
     /// Releases the vaults, collects confirmations, and proposes the ownership decision to `_system`.
-    fn decide(&mut self, place: usize, record: &HandOverEntity) {
-        let HandOverEntity { id, source, target, .. } = *record;
+    fn decide(&mut self, place: usize, record: &VaultMoveEntity) {
+        let VaultMoveEntity { id, source, target, .. } = *record;
         let task = self.hand_overs.tasks.remove(&(place, id));
         let mut task = task.unwrap_or_else(|| Task {
             since: self.now,
@@ -130,13 +130,13 @@ impl World {
         };
         self.hand_overs.tasks.insert((place, id), task);
         if let Some(released) = decision {
-            let command = DecideHandOver { source, id, released };
-            self.propose_system(place, &SystemCommand::DecideHandOver(command));
+            let command = DecideVaultMove { source, id, released };
+            self.propose_system(place, &SystemCommand::DecideVaultMove(command));
         }
     }
 
     /// Releases the vaults and collects every node's confirmation. Returns `None` if there is nothing to decide yet.
-    fn release(&mut self, record: &HandOverEntity, task: &mut Task) -> Option<Decision> {
+    fn release(&mut self, record: &VaultMoveEntity, task: &mut Task) -> Option<Decision> {
         for &MovingVault { vault, owner_epoch } in &record.vaults {
             let body = ReleaseVault.encode();
             let release = encoded(vault, owner_epoch, CommandKind::ReleaseVault, &body);
@@ -169,7 +169,7 @@ impl World {
     }
 
     /// A node reports its tips at one poll, and confirms their durability at the next.
-    fn confirm(&mut self, place: usize, record: &HandOverEntity, task: &mut Task) {
+    fn confirm(&mut self, place: usize, record: &VaultMoveEntity, task: &mut Task) {
         let node = &mut self.nodes[place];
         let boot = node.boot;
         let Some(process) = node.awake() else { return };
@@ -188,13 +188,13 @@ impl World {
     }
 
     /// Has the next owner adopt the vaults, and ends the transfer once a quorum of its replicas has done so.
-    fn adopt(&mut self, place: usize, record: &HandOverEntity) {
+    fn adopt(&mut self, place: usize, record: &VaultMoveEntity) {
         if self.is_adopted(record) {
-            let end = EndHandOver { source: record.source, id: record.id };
-            return self.propose_system(place, &SystemCommand::EndHandOver(end));
+            let end = EndVaultMove { source: record.source, id: record.id };
+            return self.propose_system(place, &SystemCommand::EndVaultMove(end));
         }
         let tips: &[ReleasedTip] = match &record.decision {
-            HandOverDecision::Target(tips) => tips,
+            VaultMoveDecision::Target(tips) => tips,
             _ => &[],
         };
         for (number, moving) in record.vaults.iter().enumerate() {
@@ -204,9 +204,9 @@ impl World {
         }
     }
 
-    fn is_adopted(&self, record: &HandOverEntity) -> bool {
+    fn is_adopted(&self, record: &VaultMoveEntity) -> bool {
         let owner = match record.decision {
-            HandOverDecision::Target(_) => record.target,
+            VaultMoveDecision::Target(_) => record.target,
             _ => record.source,
         };
         let Some(plan) = self.plan_of(owner) else { return false };

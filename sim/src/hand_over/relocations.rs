@@ -31,7 +31,7 @@ impl World {
         match relocation.next_step(&entities).ok()? {
             RelocationStep::HandOver(begin) => {
                 let is_ready = self.are_ready(begin.source, begin.target);
-                is_ready.then_some(SystemCommand::BeginHandOver(begin))
+                is_ready.then_some(SystemCommand::BeginVaultMove(begin))
             }
             RelocationStep::Placement => self.placement(&entities, relocation),
             RelocationStep::End => Some(SystemCommand::EndRelocation(EndRelocation { transit })),

@@ -6,8 +6,8 @@ use ledger_types::ReplicaId;
 use super::*;
 use crate::world::Options;
 
-fn hand_overs() -> HandOvers {
-    HandOvers::new(1, true, &mut Swarm::draw(1))
+fn hand_overs() -> VaultMoves {
+    VaultMoves::new(1, true, &mut Swarm::draw(1))
 }
 
 /// The first invariant that these owned table entries violate. Each is a shard, an epoch, and whether the shard owns

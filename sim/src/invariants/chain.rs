@@ -42,8 +42,8 @@ pub(crate) struct Chain {
 #[derive(Default)]
 struct End {
     /// When a client first requested the deletion.
-    delete_asked: Option<Micros>,
-    is_purge_asked: bool,
+    delete_requested: Option<Micros>,
+    is_purge_requested: bool,
     is_deleted: bool,
     is_purged: bool,
 }
@@ -151,15 +151,15 @@ impl Checker {
         let end = &mut self.chains.entry(vault).or_default().end;
         match ending {
             DeletionStep::Delete => {
-                end.delete_asked.get_or_insert(now);
+                end.delete_requested.get_or_insert(now);
             }
-            DeletionStep::Purge => end.is_purge_asked = true,
+            DeletionStep::Purge => end.is_purge_requested = true,
         }
     }
 
     /// When a client first requested the deletion of the vault.
-    pub(crate) fn delete_asked(&self, vault: VaultRef) -> Option<Micros> {
-        self.chains.get(&vault)?.end.delete_asked
+    pub(crate) fn delete_requested(&self, vault: VaultRef) -> Option<Micros> {
+        self.chains.get(&vault)?.end.delete_requested
     }
 
     /// True if the vault was reported as deleted.
@@ -170,7 +170,7 @@ impl Checker {
     /// True if a replica may have purged the vault.
     pub(crate) fn may_be_purged(&self, vault: VaultRef) -> bool {
         self.is_ended(vault)
-            && self.chains.get(&vault).is_some_and(|chain| chain.end.is_purge_asked)
+            && self.chains.get(&vault).is_some_and(|chain| chain.end.is_purge_requested)
     }
 
     /// True if the vault was reported as purged.
@@ -187,7 +187,7 @@ impl Checker {
         let end = &mut self.chains.entry(asked.vault).or_default().end;
         let is_right = match (result, asked.ending) {
             (CommandResult::VaultDeleted, Some(DeletionStep::Purge)) => false,
-            (CommandResult::VaultDeleted, _) => end.delete_asked.is_some(),
+            (CommandResult::VaultDeleted, _) => end.delete_requested.is_some(),
             (CommandResult::VaultPurged, Some(DeletionStep::Purge)) => end.is_deleted,
             (CommandResult::VaultNotDeleted, Some(DeletionStep::Purge)) => !asked.is_late,
             _ => false,
@@ -338,7 +338,7 @@ impl Checker {
             CommandResult::CheckpointRecorded if is_checkpoint && !asks_beyond(id) => {
                 return Ok(());
             }
-            CommandResult::CheckpointRefused(CheckpointRejection::BeyondTip)
+            CommandResult::CheckpointRejected(CheckpointRejection::BeyondTip)
                 if is_checkpoint && asks_beyond(id) =>
             {
                 return Ok(());

@@ -302,7 +302,7 @@ fn vault_deletion_is_requested_and_permanent() {
     );
     assert!(!checker.may_be_purged(vault), "it is not deleted");
     checker.record_deletion_request(vault, DeletionStep::Delete, 7);
-    assert_eq!(checker.delete_asked(vault), Some(7));
+    assert_eq!(checker.delete_requested(vault), Some(7));
     assert_eq!(reported(&mut checker, None, false, &CommandResult::VaultDeleted), "");
     assert_eq!(reported(&mut checker, delete, true, &CommandResult::VaultDeleted), "");
     assert!(checker.is_ended(vault) && checker.may_be_purged(vault) && !checker.is_purged(vault));

@@ -40,7 +40,7 @@ fn refused(refusal: SystemRejection) -> Failure {
         SystemRejection::NodeRemoved { node } => PlanBlocker::NodeRemoved { node }.into(),
         SystemRejection::NoGrant
         | SystemRejection::NoAdmin
-        | SystemRejection::TooManyGrants { .. } => Failure::AccessRefused(refusal.to_string()),
+        | SystemRejection::TooManyGrants { .. } => Failure::AccessRejected(refusal.to_string()),
         SystemRejection::LogEpochTooHigh { .. } => Failure::field("log_epoch", refusal.to_string()),
         SystemRejection::TooManyChanges { .. } => Failure::field("request", refusal.to_string()),
         SystemRejection::IdsExhausted => Failure::Internal("all IDs are exhausted"),
@@ -74,7 +74,10 @@ mod tests {
             (SystemRejection::NodeRemoved { node }, PlanBlocker::NodeRemoved { node }),
         ] {
             let found = refused(refusal);
-            assert!(matches!(&found, Failure::ChangeRefused(one) if *one == expected), "{found:?}");
+            assert!(
+                matches!(&found, Failure::ChangeRejected(one) if *one == expected),
+                "{found:?}"
+            );
         }
     }
 }

@@ -87,7 +87,7 @@ pub(super) async fn follow(
     };
     let obstacle = match obstacle {
         Some(obstacle) => obstacle.to_string(),
-        None => placement_obstacle(call, &known).await,
+        None => placement_blocker(call, &known).await,
     };
     let steps = steps(call, known.source, Some(known.transit), known.target, stage, 0);
     let response = move_response(owner, first_epoch, Duration::ZERO, obstacle);
@@ -96,7 +96,7 @@ pub(super) async fn follow(
 
 /// Describes what keeps the planner from moving the replicas of the transit shard, the temporary shard that carries the
 /// vaults to the new nodes. Empty if nothing does.
-async fn placement_obstacle(call: &Call, relocation: &RelocationEntity) -> String {
+async fn placement_blocker(call: &Call, relocation: &RelocationEntity) -> String {
     let Some(snapshot) = call.context.planner.snapshot().await else { return String::new() };
     let shards = [relocation.transit, relocation.target].map(Some);
     let obstacle = snapshot.obstacles.iter().find(|obstacle| shards.contains(&obstacle.shard()));

@@ -26,7 +26,7 @@ pub(crate) type ChangeStream = ResponseStream<v1::WatchChangesResponse>;
 
 /// Approximate maximum size of the changes in one response. Far below any client's message limit, unless a single value
 /// is that large.
-const ANSWER_BYTES: usize = 1 << 20;
+const RESPONSE_BYTES: usize = 1 << 20;
 
 /// Watch content that reports the keys changed by each block.
 struct ChangeContent {
@@ -81,7 +81,7 @@ fn parts(changes: impl Iterator<Item = v1::Change>) -> Vec<Vec<v1::Change>> {
     for change in changes {
         let length = change.encoded_len();
         match parts.last_mut() {
-            Some(part) if bytes + length <= ANSWER_BYTES => part.push(change),
+            Some(part) if bytes + length <= RESPONSE_BYTES => part.push(change),
             _ => {
                 bytes = 0;
                 parts.push(vec![change]);
@@ -125,7 +125,7 @@ mod tests {
             ..Default::default()
         };
         assert!(parts(std::iter::empty()).is_empty());
-        let sizes = [10, 600_000, 600_000, ANSWER_BYTES + 5, 1, 1, 400_000];
+        let sizes = [10, 600_000, 600_000, RESPONSE_BYTES + 5, 1, 1, 400_000];
         let changes: Vec<_> = sizes.iter().enumerate().map(|(n, size)| change(n, *size)).collect();
         let parts = parts(changes.clone().into_iter());
         let lengths: Vec<usize> = parts.iter().map(Vec::len).collect();

@@ -50,7 +50,7 @@ pub struct BootstrapView {
     /// True if the proposer of the held promise has been unresponsive for too long.
     pub is_proposer_gone: bool,
     /// Number of other initial members of the held promise that may be running but do not respond.
-    pub silent_founders: usize,
+    pub silent_initial_members: usize,
 }
 
 /// The next bootstrap step.
@@ -122,7 +122,7 @@ fn step_with_promise(view: &BootstrapView, promise: &GenesisPromise) -> Step {
     let response = view.peers.iter().find(|peer| peer.founder.store == proposer.store);
     match response {
         Some(response) if response.promise.as_ref() != Some(promise) => Step::Release,
-        None if view.is_proposer_gone && view.silent_founders == 0 => Step::Abandon,
+        None if view.is_proposer_gone && view.silent_initial_members == 0 => Step::Abandon,
         _ => Step::Wait(WaitReason::Proposer { name: proposer.name.clone() }),
     }
 }
@@ -137,9 +137,9 @@ fn must_withdraw(view: &BootstrapView, promise: &GenesisPromise) -> bool {
         let replaced = promise.founders().iter().any(|founder| {
             founder.name == peer.founder.name && *founder != peer_as_promised(peer, founder)
         });
-        let is_founder = promise.node_of(peer.founder.store).is_some();
-        let yields =
-            is_founder && peer.promise.as_ref().is_some_and(|other| rank(other) < rank(promise));
+        let is_initial_member = promise.node_of(peer.founder.store).is_some();
+        let yields = is_initial_member
+            && peer.promise.as_ref().is_some_and(|other| rank(other) < rank(promise));
         replaced || yields
     })
 }

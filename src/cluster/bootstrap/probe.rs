@@ -25,7 +25,7 @@ use crate::membership::proof::{Purpose, Statement, draw_challenge};
 use crate::membership::record::Voter;
 use crate::membership::{
     Founder, GenesisPromise, MESSAGE_BYTES_MAX, Membership, PeerResolver, PeerState, is_majority,
-    still_alive_timeout, wire_founder,
+    still_alive_timeout, wire_initial_member,
 };
 use crate::transport::channels::endpoint;
 use crate::transport::send_handshake;
@@ -96,9 +96,9 @@ impl Peers {
         let peers: Vec<PeerView> = peers.into_values().collect();
         let is_stable = self.is_stable(&peers);
         let is_proposer_gone = self.is_proposer_gone(promise.as_ref(), &peers);
-        let silent_founders = promise
+        let silent_initial_members = promise
             .as_ref()
-            .map_or(0, |promise| self.silent_founders(promise, &peers, &unanswered));
+            .map_or(0, |promise| self.silent_initial_members(promise, &peers, &unanswered));
         let view = BootstrapView {
             me: local.founder(),
             expect: local.bootstrap_expect as usize,
@@ -108,7 +108,7 @@ impl Peers {
             is_list_complete: matches!(self.settings.peers, PeerSource::Listed(_)),
             is_stable,
             is_proposer_gone,
-            silent_founders,
+            silent_initial_members,
         };
         PollResult { view, unanswered, members }
     }
@@ -214,7 +214,7 @@ impl Peers {
 
     /// Counts the initial members, other than this node and the proposer, that may be at an unresponsive address. An
     /// address from DNS does not identify its node, so it may belong to any of them.
-    fn silent_founders(
+    fn silent_initial_members(
         &self,
         promise: &GenesisPromise,
         peers: &[PeerView],
@@ -242,7 +242,7 @@ struct ProbeResults {
 
 fn probe_request(state: &PeerState) -> ProbeRequest {
     let local = state.local();
-    let founder = Some(wire_founder(&local.founder()));
+    let founder = Some(wire_initial_member(&local.founder()));
     ProbeRequest { founder, bootstrap_expect: local.bootstrap_expect, challenge: draw_challenge() }
 }
 

@@ -33,7 +33,7 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
 const LAG_TIME_MAX: Duration = Duration::from_secs(3);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of peers that are queried in addition to the cached replicas of `_system`.
-const OTHERS_ASKED_MAX: usize = 8;
+const OTHERS_REQUESTED_MAX: usize = 8;
 /// Number of peers that must lack a revision before it counts as forged. A single one may be partitioned or dishonest.
 const LACKING_MIN: usize = 2;
 /// Maximum size of one revision in bytes. A peer that sends more is dropped.
@@ -141,7 +141,7 @@ async fn doubt(
         // Forged metadata may list forged nodes, so also query the addresses that were known at startup.
         let mut others = first_addresses.to_vec();
         others.shuffle(&mut rand::rng());
-        asked.extend(others.into_iter().take(OTHERS_ASKED_MAX));
+        asked.extend(others.into_iter().take(OTHERS_REQUESTED_MAX));
         asked.retain(|address| !distrusted.contains(address));
         let before = cache.copy.revision();
         let first = revisions(asked, &cache.pass).await;

@@ -21,7 +21,7 @@ use crate::transport::forwarding_proof::MemberPass;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of members to query about one unknown peer.
-const ASKED_MAX: usize = 8;
+const REQUESTED_MAX: usize = 8;
 
 /// Looks up unknown peers on other members, one at a time, for as long as the node runs. `first_addresses` are the
 /// members' addresses from before the metadata was read.
@@ -37,7 +37,7 @@ pub async fn resolve_unknown_peers(
             let known = cache.addresses(own).into_iter().map(|(_, address)| address);
             let mut addresses: Vec<String> = known.chain(first_addresses.clone()).collect();
             addresses.shuffle(&mut rand::rng());
-            for address in addresses.iter().take(ASKED_MAX) {
+            for address in addresses.iter().take(REQUESTED_MAX) {
                 match timeout(RESPONSE_TIMEOUT, ask(address, node, &cache.pass)).await {
                     Ok(Ok(Some(entity))) => {
                         info!(node = node.0, address = entity.address, "discovered new node");

@@ -9,7 +9,7 @@ use ledger_proof::system_entity::VaultState;
 use ledger_router::VaultLookup;
 use ledger_router::planner::ShardLoad;
 use ledger_shard::system::hand_over::HAND_OVER_VAULTS_MAX;
-use ledger_shard::system::{BeginHandOver, CreateSibling};
+use ledger_shard::system::{BeginVaultMove, CreateSibling};
 use ledger_shard::{SystemCommand, SystemResult};
 use ledger_types::{ShardId, ShardWrites, VaultRef, choose_share};
 use tracing::{info, warn};
@@ -99,7 +99,7 @@ async fn move_vault_batch(
         if vaults.is_empty() {
             return Ok(());
         }
-        let request = BeginHandOver { source, target, vaults };
+        let request = BeginVaultMove { source, target, vaults };
         match move_vaults(access, request, PAUSE_MAX, VAULT_MOVE_TIMEOUT).await {
             Ok(moved) if moved.owner == target => return Ok(()),
             Ok(_) => obstacle = "a node did not confirm in time".to_owned(),

@@ -6,7 +6,7 @@
 use ledger_proof::system_entity::{RecoveryEntity, SystemEntity as _, VaultState};
 use ledger_proto::internal::{DescribedReplica, ProposeOutcome};
 use ledger_router::VaultLookup;
-use ledger_shard::system::hand_over::{HAND_OVER_VAULTS_MAX, HandOverEntity};
+use ledger_shard::system::hand_over::{HAND_OVER_VAULTS_MAX, VaultMoveEntity};
 use ledger_shard::system::{REOPENED_VAULTS_MAX, ReopenVaults};
 use ledger_shard::{
     CommandKind, CommandResult, FIRST_OWNER_EPOCH, FinishRestore, SealVault, SnapshotError,
@@ -72,7 +72,7 @@ fn hands_over(access: &ClusterAccess, shard: ShardId) -> bool {
     let records = access.directory.copy.vault_moves();
     records
         .iter()
-        .any(|record| HandOverEntity::decode(record).map_or(true, |record| record.involves(shard)))
+        .any(|record| VaultMoveEntity::decode(record).map_or(true, |record| record.involves(shard)))
 }
 
 /// True if a quorum of the shard's voters confirms the step: that they have the listed vaults or, for the last step,

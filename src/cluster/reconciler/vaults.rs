@@ -26,7 +26,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// Maximum number of retries before the shard's pending vaults are looked up again.
 const ATTEMPTS_MAX: u32 = 8;
 /// Delay before the pending vaults are looked up again after a rejected step, which will probably be rejected again.
-const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+const REJECTED_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
@@ -58,7 +58,7 @@ pub(super) fn begin(
 
 /// Processes the vaults of one shard, one after the other, until a step fails repeatedly.
 async fn process_pending_vaults(access: ClusterAccess, vaults: Vec<VaultEntity>) {
-    let mut is_refused = false;
+    let mut is_rejected = false;
     for entity in vaults {
         let (mut step, mut attempt) = (take_step(&access, &entity).await, 0);
         while step == Step::Failed {
@@ -69,10 +69,10 @@ async fn process_pending_vaults(access: ClusterAccess, vaults: Vec<VaultEntity>)
             attempt += 1;
             step = take_step(&access, &entity).await;
         }
-        is_refused |= step == Step::Refused;
+        is_rejected |= step == Step::Refused;
     }
-    if is_refused {
-        tokio::time::sleep(REFUSED_PAUSE).await;
+    if is_rejected {
+        tokio::time::sleep(REJECTED_PAUSE).await;
     }
     // The next check needs metadata that includes these steps.
     access.catch_up().await;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use ledger_proof::system_entity::{RecoveryEntity, SystemEntity as _, recovery_key};
 use ledger_proto::internal::{ProposeOutcome, ReleasedVault};
-use ledger_shard::system::hand_over::{HandOverDecision, HandOverEntity, MovingVault};
-use ledger_shard::system::{DecideHandOver, EndHandOver};
+use ledger_shard::system::hand_over::{MovingVault, VaultMoveDecision, VaultMoveEntity};
+use ledger_shard::system::{DecideVaultMove, EndVaultMove};
 use ledger_shard::{
     AdoptVault, Command, CommandKind, QueryError, ReleaseVault, ReleasedTip, StateReader,
     SystemCommand, SystemResult,
@@ -41,19 +41,19 @@ macro_rules! step {
 }
 
 /// Drives a recorded move until it completes or this node stops leading `_system`.
-pub(super) async fn drive(access: ClusterAccess, record: HandOverEntity) {
+pub(super) async fn drive(access: ClusterAccess, record: VaultMoveEntity) {
     let source = record.source;
     let mut next = Some(record);
     while let Some(record) = next {
         if !leads_system(&access) {
             break;
         }
-        if record.decision == HandOverDecision::Open {
+        if record.decision == VaultMoveDecision::Open {
             decide(&access, &record).await;
         } else if adopt(&access, &record).await {
             step!("handover::adopted");
-            let end = EndHandOver { source, id: record.id };
-            system(&access, SystemCommand::EndHandOver(end)).await;
+            let end = EndVaultMove { source, id: record.id };
+            system(&access, SystemCommand::EndVaultMove(end)).await;
         } else {
             // Rejections return immediately, so back off to avoid a busy loop.
             tokio::time::sleep(PAUSE_MAX).await;
@@ -66,8 +66,8 @@ pub(super) async fn drive(access: ClusterAccess, record: HandOverEntity) {
 }
 
 /// Releases the vaults, collects the confirmations, and records in `_system` which shard gets the vaults.
-async fn decide(access: &ClusterAccess, record: &HandOverEntity) {
-    let HandOverEntity { id, source, target, .. } = *record;
+async fn decide(access: &ClusterAccess, record: &VaultMoveEntity) {
+    let VaultMoveEntity { id, source, target, .. } = *record;
     step!("handover::begun");
     let paused = Instant::now();
     let released = match release(access, record).await {
@@ -92,8 +92,8 @@ async fn decide(access: &ClusterAccess, record: &HandOverEntity) {
             "aborting vault move; the source shard keeps the vaults"
         );
     }
-    let command = DecideHandOver { source, id, released: released.ok() };
-    if system(access, SystemCommand::DecideHandOver(command)).await {
+    let command = DecideVaultMove { source, id, released: released.ok() };
+    if system(access, SystemCommand::DecideVaultMove(command)).await {
         let ms = paused.elapsed().as_millis();
         info!(id, from = source.0, to = target.0, ms, "recorded vault move decision");
     }
@@ -106,7 +106,7 @@ fn tip(vault: &ReleasedVault) -> Option<ReleasedTip> {
 }
 
 /// Proposes the release of every vault, and waits until all are released.
-async fn release(access: &ClusterAccess, record: &HandOverEntity) -> Result<(), String> {
+async fn release(access: &ClusterAccess, record: &VaultMoveEntity) -> Result<(), String> {
     let give_up_at = Instant::now() + RELEASE_TIMEOUT;
     let mut releases = JoinSet::new();
     for &MovingVault { vault, owner_epoch } in &record.vaults {
@@ -126,7 +126,7 @@ async fn release(access: &ClusterAccess, record: &HandOverEntity) -> Result<(), 
 
 /// Has the chosen shard adopt every vault. Returns true once a quorum of its voters confirms the adoptions. Until then
 /// the record must stay, because nothing else would retry a missing adoption.
-async fn adopt(access: &ClusterAccess, record: &HandOverEntity) -> bool {
+async fn adopt(access: &ClusterAccess, record: &VaultMoveEntity) -> bool {
     propose_adoptions(access, record).await;
     let next_owner = |moving| record.next_owner(moving).expect("the vault move is decided");
     let steps = record.vaults.iter().map(|moving| VaultStep {
@@ -140,12 +140,12 @@ async fn adopt(access: &ClusterAccess, record: &HandOverEntity) -> bool {
 }
 
 /// Proposes every adoption. The caller checks the outcome with the voters.
-async fn propose_adoptions(access: &ClusterAccess, record: &HandOverEntity) {
+async fn propose_adoptions(access: &ClusterAccess, record: &VaultMoveEntity) {
     // Simulates a leader that falsely reports success.
     #[cfg(feature = "failpoints")]
     fail::fail_point!("handover::adopted_by_nobody", |_| ());
     let tips: &[ReleasedTip] = match &record.decision {
-        HandOverDecision::Target(tips) => tips,
+        VaultMoveDecision::Target(tips) => tips,
         _ => &[],
     };
     let give_up_at = Some(Instant::now() + ADOPT_TIMEOUT);

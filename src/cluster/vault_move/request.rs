@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ledger_proof::ReadFault;
 use ledger_router::VaultLookup;
-use ledger_shard::system::{BeginHandOver, EntityView, plan};
+use ledger_shard::system::{BeginVaultMove, EntityView, plan};
 use ledger_shard::{
     QueryError, Refusal, StateReader, SystemCommand, SystemRejection, SystemResult,
 };
@@ -90,10 +90,10 @@ fn read_fault(error: QueryError) -> ReadFault {
 /// `_system`.
 pub async fn rehearse(
     access: &ClusterAccess,
-    request: &BeginHandOver,
+    request: &BeginVaultMove,
     pause_max: Duration,
 ) -> Result<Duration, MoveError> {
-    check_accepted(access, &SystemCommand::BeginHandOver(request.clone()))?;
+    check_accepted(access, &SystemCommand::BeginVaultMove(request.clone()))?;
     Ok(measure_pause(access, request.source, request.target, &request.vaults, pause_max).await?.0)
 }
 
@@ -155,16 +155,16 @@ pub(in crate::cluster) async fn adopted_bytes(
 /// Starts a vault move and waits up to `time_max` for its outcome. Must be called on the leader of `_system`.
 pub async fn move_vaults(
     access: &ClusterAccess,
-    request: BeginHandOver,
+    request: BeginVaultMove,
     pause_max: Duration,
     time_max: Duration,
 ) -> Result<MoveOutcome, MoveError> {
     rehearse(access, &request, pause_max).await?;
     let (source, first) = (request.source, request.vaults.first().copied());
     let started = Instant::now();
-    let command = SystemCommand::BeginHandOver(request);
+    let command = SystemCommand::BeginVaultMove(request);
     let id = match propose_system(&access.shards, &command).await {
-        Ok(SystemResult::HandOverBegun { id }) => id,
+        Ok(SystemResult::VaultMoveBegun { id }) => id,
         Ok(SystemResult::Refused(refusal)) => return Err(MoveError::Refused(refusal)),
         Ok(_) => return Err(MoveError::Unfinished),
         Err(refusal) => return Err(MoveError::Directory(refusal)),

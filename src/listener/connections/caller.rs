@@ -19,7 +19,7 @@ use tonic::transport::server::TcpConnectInfo;
 
 use super::Connections;
 use crate::error::Failure;
-use crate::metrics::RefusalMetrics;
+use crate::metrics::RejectionMetrics;
 
 /// Minimum charge per request: buffers, tasks and headers.
 pub const REQUEST_BYTES_MIN: u64 = 16 * 1024;
@@ -128,7 +128,7 @@ impl Caller {
     }
 
     /// Counters of rejected requests.
-    pub fn refusals(&self) -> &RefusalMetrics {
+    pub fn refusals(&self) -> &RejectionMetrics {
         &self.connections.metrics.refusals
     }
 
@@ -161,7 +161,7 @@ impl HeldMemory {
     }
 
     /// Counters of rejected requests.
-    pub fn refusals(&self) -> &RefusalMetrics {
+    pub fn refusals(&self) -> &RejectionMetrics {
         self.caller.refusals()
     }
 

@@ -121,7 +121,7 @@ impl PeerState {
     ) -> Result<AuthenticatedPeer, Box<Refusal>> {
         let peer = self.authenticate(identity, HandshakeSide::Request, resolver)?;
         self.admit(&peer, resolver)
-            .map_err(|refusal| Box::new(self.sign_refusal(*refusal, &peer)))?;
+            .map_err(|refusal| Box::new(self.sign_rejection(*refusal, &peer)))?;
         Ok(peer)
     }
 
@@ -153,7 +153,7 @@ impl PeerState {
         // waits for.
         match self.live.lock().introduce(peer.speaker(), Instant::now()) {
             Introduction::Welcome => {}
-            Introduction::Copy => return Err(self.copy_refusal(store)),
+            Introduction::Copy => return Err(self.copy_rejection(store)),
             Introduction::Wait => {
                 let detail = format!("an earlier process of store {store} is still connected");
                 return Err(self.refusal(RefusalReason::StillAlive, detail));
@@ -183,7 +183,7 @@ impl PeerState {
         self.check_not_removed(peer, resolver)?;
         match self.live.lock().hear(peer.speaker(), Instant::now()) {
             true => Ok(()),
-            false => Err(self.copy_refusal(peer.store())),
+            false => Err(self.copy_rejection(peer.store())),
         }
     }
 
@@ -204,7 +204,7 @@ impl PeerState {
         self.live.lock().silent_for(store, Instant::now())
     }
 
-    fn copy_refusal(&self, store: StoreId) -> Box<Refusal> {
+    fn copy_rejection(&self, store: StoreId) -> Box<Refusal> {
         let detail = format!("another process is running on store {store} or on a copy of it");
         self.refusal(RefusalReason::RolledBack, detail)
     }

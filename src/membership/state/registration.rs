@@ -54,7 +54,7 @@ impl PeerState {
 
     /// Time since the proposer last requested the held promise; `Duration::MAX` if it has not since startup.
     pub(crate) fn unasked_for(&self) -> Duration {
-        self.inner.lock().asked_at.map_or(Duration::MAX, |at| at.elapsed())
+        self.inner.lock().requested_at.map_or(Duration::MAX, |at| at.elapsed())
     }
 
     /// Issues a challenge that another node's next proof must cover.

@@ -100,7 +100,7 @@ impl PeerState {
     }
 
     /// The statement that the sender of a rejection signs.
-    fn refusal_statement(refusal: &Refusal, refused: Speaker) -> Statement {
+    fn rejection_statement(refusal: &Refusal, refused: Speaker) -> Statement {
         Statement::new(Purpose::Refuse, refused.store, &refused.instance)
             .with(&refusal.cluster_id)
             .with(&refusal.store_id)
@@ -110,13 +110,13 @@ impl PeerState {
 
     /// Signs a rejection of one process. The process must be authenticated: a signature for a claimed identity could be
     /// relayed to the real process and stop it.
-    pub(crate) fn sign_refusal(&self, refusal: Refusal, refused: &AuthenticatedPeer) -> Refusal {
-        self.sign_refusal_of(refusal, refused.speaker())
+    pub(crate) fn sign_rejection(&self, refusal: Refusal, refused: &AuthenticatedPeer) -> Refusal {
+        self.sign_rejection_of(refusal, refused.speaker())
     }
 
-    pub(super) fn sign_refusal_of(&self, mut refusal: Refusal, refused: Speaker) -> Refusal {
+    pub(super) fn sign_rejection_of(&self, mut refusal: Refusal, refused: Speaker) -> Refusal {
         refusal.store_id = self.local.store.0.to_vec();
-        let statement = PeerState::refusal_statement(&refusal, refused);
+        let statement = PeerState::rejection_statement(&refusal, refused);
         refusal.signature = self.local.credentials.sign(&statement);
         refusal
     }
@@ -129,7 +129,7 @@ impl PeerState {
         let own_process = self.speaker();
         let voters = self.voters();
         let is_by = |voter: &&Voter| {
-            let statement = PeerState::refusal_statement(refusal, own_process);
+            let statement = PeerState::rejection_statement(refusal, own_process);
             voter.store.0[..] == refusal.store_id[..]
                 && statement.is_signed(&voter.public_key, &refusal.signature)
         };

@@ -97,7 +97,7 @@ fn turn_away(by: &TestNode, refused: &PeerState, reason: RefusalReason, cluster:
     let cluster_id = vec![cluster; 16];
     let detail = "so it says".to_owned();
     let refusal = Refusal { reason: reason.into(), detail, cluster_id, ..Refusal::default() };
-    by.state.sign_refusal_of(refusal, refused.speaker())
+    by.state.sign_rejection_of(refusal, refused.speaker())
 }
 
 #[tokio::test]

@@ -104,7 +104,7 @@ pub(super) struct Download {
     heard_at: Instant,
     /// Number of failed attempts since the last accepted chunk.
     failures: u32,
-    pieces_refused: u32,
+    chunks_rejected: u32,
     /// Bytes received so far, for progress reports.
     received_bytes: Arc<AtomicU64>,
 }
@@ -123,7 +123,7 @@ impl Download {
             staging: None,
             heard_at: Instant::now(),
             failures: 0,
-            pieces_refused: 0,
+            chunks_rejected: 0,
             received_bytes,
         }
     }
@@ -139,9 +139,9 @@ impl Download {
         loop {
             match self.run_once(store.clone()).await {
                 Err(FetchError::Snapshot(SnapshotError::FileDigest { .. }))
-                    if self.pieces_refused + 1 < CHUNKS_REJECTED_MAX =>
+                    if self.chunks_rejected + 1 < CHUNKS_REJECTED_MAX =>
                 {
-                    self.pieces_refused += 1;
+                    self.chunks_rejected += 1;
                 }
                 outcome => return outcome,
             }
@@ -218,8 +218,8 @@ impl Download {
             }
         }
         if let LinkError::Piece(refused) = error {
-            self.pieces_refused += 1;
-            if !is_senders_fault(&refused) || self.pieces_refused >= CHUNKS_REJECTED_MAX {
+            self.chunks_rejected += 1;
+            if !is_senders_fault(&refused) || self.chunks_rejected >= CHUNKS_REJECTED_MAX {
                 return Err(refused.into());
             }
             warn!(shard = %self.manifest.shard, error = %refused, "rejected snapshot chunk");
@@ -246,10 +246,10 @@ impl Download {
         let opened = self.unless_stopped(opening).await.map_err(AttemptError::Fetch)?;
         let mut responses = opened.map_err(|_| LinkError::TimedOut)??;
         loop {
-            let next = timeout(links.limits.piece_wait_max, responses.message());
+            let next = timeout(links.limits.chunk_wait_max, responses.message());
             let next = self.unless_stopped(next).await.map_err(AttemptError::Fetch)?;
             let response = next.map_err(|_| LinkError::TimedOut)??;
-            self.take(piece_of(response)?).await?;
+            self.take(chunk_of(response)?).await?;
             if self.position().is_none() {
                 return Ok(());
             }
@@ -307,7 +307,7 @@ async fn open(
     Ok(client.fetch(tonic::Request::new(fetch.into())).await?.into_inner())
 }
 
-fn piece_of(response: Option<FetchResponse>) -> Result<Piece, LinkError> {
+fn chunk_of(response: Option<FetchResponse>) -> Result<Piece, LinkError> {
     match response.ok_or(LinkError::Ended)?.answer {
         Some(Answer::Chunk(chunk)) => Ok(Piece::try_from(chunk)?),
         Some(Answer::Refusal(refusal)) => Err(LinkError::Refused(refusal)),

@@ -37,7 +37,7 @@ pub struct FetchLimits {
     /// Maximum backoff.
     pub backoff_max: Duration,
     /// Timeout for the next chunk of an open stream.
-    pub piece_wait_max: Duration,
+    pub chunk_wait_max: Duration,
     /// Interval between keepalives to senders, while their snapshots are queued or being verified.
     pub hold_every: Duration,
     /// A fetch is abandoned after this time without a chunk, over any number of streams.
@@ -50,7 +50,7 @@ impl Default for FetchLimits {
             fetches_max: 2,
             backoff_min: Duration::from_millis(250),
             backoff_max: Duration::from_secs(2),
-            piece_wait_max: Duration::from_secs(10),
+            chunk_wait_max: Duration::from_secs(10),
             hold_every: Duration::from_secs(3),
             silence_max: Duration::from_secs(30),
         }

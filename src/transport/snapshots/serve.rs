@@ -34,7 +34,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// Burst size of the rate limiter, as a duration at the full rate.
 const BURST: Duration = Duration::from_millis(100);
 /// Minimum chunk size at a low rate.
-const PIECE_BYTES_MIN: u64 = 16 * 1024;
+const CHUNK_BYTES_MIN: u64 = 16 * 1024;
 /// At a low rate, chunks shrink so that this many are sent per second. Otherwise the receiver would time out.
 const CHUNKS_PER_SECOND_MIN: u64 = 4;
 
@@ -209,9 +209,9 @@ impl SnapshotServer {
         }
     }
 
-    fn piece_bytes(&self) -> usize {
+    fn chunk_bytes(&self) -> usize {
         let at_rate = self.limits.bytes_per_second / CHUNKS_PER_SECOND_MIN;
-        let bytes = at_rate.clamp(PIECE_BYTES_MIN, CHUNK_BYTES_MAX as u64);
+        let bytes = at_rate.clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX as u64);
         usize::try_from(bytes).expect("bounded by the chunk size")
     }
 }
@@ -250,7 +250,7 @@ impl ChunkStream {
         let server = &self.server;
         let mut sent = 0;
         loop {
-            let (store, bytes_max) = (server.store.clone(), server.piece_bytes());
+            let (store, bytes_max) = (server.store.clone(), server.chunk_bytes());
             let is_first = sent == 0;
             let reading = tokio::task::spawn_blocking(move || {
                 fail_point!("snapshot::serve_chunk");

@@ -259,7 +259,7 @@ async fn fetch_fails_on_corrupt_chunks_or_timeout() {
     assert_eq!(reported.ends(1).await, [(SHARD, pair.manifest.id, false)]);
     assert_eq!(sender.asked.lock().len(), 3);
     let short = Duration::from_millis(50);
-    let limits = FetchLimits { piece_wait_max: short, silence_max: short, ..fetch_limits() };
+    let limits = FetchLimits { chunk_wait_max: short, silence_max: short, ..fetch_limits() };
     for behaviour in [Behaviour::SaysNothing, Behaviour::Hangs] {
         let (sender, address) = BadSender::listen(behaviour).await;
         let (fetcher, reported) = fetching(&pair, &address, limits);

@@ -20,7 +20,7 @@ use super::super::unknown_peers::{self, join_with_random_name, try_probe};
 use super::MIB;
 use super::attacker::{
     ANSWER_TIME_MAX, Broken, Crowd, ELSEWHERE, GREETING, HeldBodies, PARTIAL_HTTP_REQUEST,
-    UnreadAnswers, bomb, forged_token, status_of,
+    UnreadResponses, bomb, forged_token, status_of,
 };
 use super::honest::HonestClient;
 use super::results::{Latencies, NodeResult, assert_unharmed, row};
@@ -69,7 +69,7 @@ struct Victim {
 enum Attack {
     Bombs,
     HeldBodies,
-    UnreadAnswers,
+    UnreadResponses,
     Crowds,
     Metadata,
     ForgedForwarding,
@@ -81,7 +81,7 @@ enum Attack {
 const ATTACKS: [Attack; 9] = [
     Attack::Bombs,
     Attack::HeldBodies,
-    Attack::UnreadAnswers,
+    Attack::UnreadResponses,
     Attack::Crowds,
     Attack::Metadata,
     Attack::ForgedForwarding,
@@ -108,10 +108,10 @@ impl Attack {
                 // Admitted requests stay open for longer than this.
                 let _ = timeout(HOLD_TIME, waiting).await;
             }
-            Attack::UnreadAnswers => {
+            Attack::UnreadResponses => {
                 let mut unread = Vec::new();
                 for (path, request) in on.greedy.iter() {
-                    unread.push(UnreadAnswers::open(on.grpc, path, request, REQUESTS).await?);
+                    unread.push(UnreadResponses::open(on.grpc, path, request, REQUESTS).await?);
                 }
                 tokio::time::sleep(HOLD_TIME).await;
             }

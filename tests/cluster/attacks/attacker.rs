@@ -105,21 +105,21 @@ impl HeldBodies {
 }
 
 /// Requests whose responses are never read.
-pub(crate) struct UnreadAnswers {
+pub(crate) struct UnreadResponses {
     /// Response bodies that have started to arrive.
     pub(crate) bodies: Vec<RecvStream>,
     pub(crate) refused: Vec<Status>,
     _line: Line,
 }
 
-impl UnreadAnswers {
+impl UnreadResponses {
     /// Sends the same request `count` times on one connection.
     pub(crate) async fn open(
         to: SocketAddr,
         path: &str,
         message: &[u8],
         count: usize,
-    ) -> Result<UnreadAnswers, Broken> {
+    ) -> Result<UnreadResponses, Broken> {
         let line = Line::open_from(to, ELSEWHERE).await?;
         let (mut bodies, mut refused) = (Vec::new(), Vec::new());
         for _ in 0..count {
@@ -131,7 +131,7 @@ impl UnreadAnswers {
                 None => bodies.push(body),
             }
         }
-        Ok(UnreadAnswers { bodies, refused, _line: line })
+        Ok(UnreadResponses { bodies, refused, _line: line })
     }
 }
 

@@ -111,7 +111,7 @@ fn damaged(token: &[u8], is_text: bool) -> Vec<Vec<u8>> {
     all
 }
 
-async fn is_refused(node: &Node, vault: VaultRef, of: &str, token: &[u8]) {
+async fn is_rejected(node: &Node, vault: VaultRef, of: &str, token: &[u8]) {
     let status = page(node, vault, of, token).await.expect_err("the token was accepted");
     let expected = (Code::InvalidArgument, "INVALID_PAGE_TOKEN".to_owned());
     assert_eq!(why(&status), expected, "{of:?} of vault {vault}, {token:?}: {status:?}");
@@ -136,7 +136,7 @@ async fn page_token_is_rejected_after_any_modification() {
         assert!(!token.is_empty(), "{of:?} has one page only");
         page(&node, vault, of, &token).await.unwrap();
         for changed in damaged(&token, is_text(of)) {
-            is_refused(&node, vault, of, &changed).await;
+            is_rejected(&node, vault, of, &changed).await;
         }
         tokens.push((of, token));
     }
@@ -145,9 +145,9 @@ async fn page_token_is_rejected_after_any_modification() {
     for (given_by, token) in &tokens {
         for of in LISTS.into_iter().filter(|of| is_text(of) == is_text(given_by)) {
             if of != *given_by {
-                is_refused(&node, vault, of, token).await;
+                is_rejected(&node, vault, of, token).await;
             } else if !matches!(of, "ListNamespaces" | "ListVaults" | "GetStatus") {
-                is_refused(&node, other, of, token).await;
+                is_rejected(&node, other, of, token).await;
             }
         }
     }

@@ -8,7 +8,7 @@ use ledger_proof::system_entity::{
 };
 use ledger_shard_core::command::CommandKind;
 use ledger_shard_core::command::adopt_vault::ReleasedTip;
-use ledger_shard_core::command::system::hand_over::{HandOverEntity, hand_over_key};
+use ledger_shard_core::command::system::hand_over::{VaultMoveEntity, vault_move_key};
 use ledger_shard_core::command::system::*;
 use ledger_shard_core::entry::{Command, FEATURE_LEVEL};
 use ledger_types::access::{AccessScope, IDENTITY_BYTES_MAX, Role};
@@ -225,17 +225,17 @@ impl Generator<'_, '_> {
 
     fn move_command(&mut self) -> SystemCommand {
         let ((vault, owner, _), other) = (self.vault(), self.shard_id());
-        let record = self.node.entity::<HandOverEntity>(&hand_over_key(other));
+        let record = self.node.entity::<VaultMoveEntity>(&vault_move_key(other));
         let id = self.choices.near(record.map_or(1, |record| record.id));
         let (source, target, vaults) = (owner, other, vec![vault]);
         match self.choices.below(5) {
-            0 => SystemCommand::BeginHandOver(BeginHandOver { source, target, vaults }),
+            0 => SystemCommand::BeginVaultMove(BeginVaultMove { source, target, vaults }),
             1 => {
                 let tip = ReleasedTip { height: self.choices.near(1), block_hash: Digest::ZERO };
                 let released = self.choices.flag().then(|| vec![tip]);
-                SystemCommand::DecideHandOver(DecideHandOver { source: other, id, released })
+                SystemCommand::DecideVaultMove(DecideVaultMove { source: other, id, released })
             }
-            2 => SystemCommand::EndHandOver(EndHandOver { source: other, id }),
+            2 => SystemCommand::EndVaultMove(EndVaultMove { source: other, id }),
             3 => {
                 let pause_max_ms = self.choices.of(&[0, u32::MAX]);
                 let begin = BeginRelocation { source, target, pause_max_ms, vaults };

@@ -139,7 +139,7 @@ mod tests {
     use crate::rows::{
         encode_hard_state, encode_raft_entry, promise_key, raft_entry_key, shard_row_key,
     };
-    use crate::view::{DamagedRows, MemoryRows, RowWrite};
+    use crate::view::{CorruptRows, MemoryRows, RowWrite};
 
     const NODE: NodeId = NodeId(1);
     const SHARD: ShardId = ShardId(3);
@@ -171,7 +171,7 @@ mod tests {
         }]);
         let whole = load_replica(&rows, NODE, SHARD, Some(10), |_, _| 0).unwrap();
         assert!(is_without_state(&whole.record), "its log is enough");
-        let rows = DamagedRows { rows, damaged: raft_entry_key(SHARD, 8) };
+        let rows = CorruptRows { rows, damaged: raft_entry_key(SHARD, 8) };
         let read = load_replica(&rows, NODE, SHARD, Some(10), |_, _| 0);
         assert!(matches!(read, Err(ShardRowsError::Read(_))), "{read:?}");
     }
@@ -184,7 +184,7 @@ mod tests {
         rows.write(first_rows(&new));
         rows.write((6..=10).map(|index| entry(index, 7)));
         let damaged = raft_entry_key(SHARD, 9);
-        let mut rows = DamagedRows { rows, damaged };
+        let mut rows = CorruptRows { rows, damaged };
         let read = load_replica(&rows, NODE, SHARD, Some(10), |_, _| 0);
         assert!(matches!(read, Err(ShardRowsError::Read(_))), "{read:?}");
 
@@ -216,7 +216,7 @@ mod tests {
         for damaged in [raft_hard_state_key(SHARD), raft_local_key(SHARD)] {
             let mut rows = MemoryRows::default();
             rows.write(first_rows(&new));
-            let rows = DamagedRows { rows, damaged };
+            let rows = CorruptRows { rows, damaged };
             let read = load_replica(&rows, NODE, SHARD, None, |_, _| 0);
             assert!(matches!(read, Err(ShardRowsError::Read(_))), "{read:?}");
             let promise = rows.get(Family::Meta, &promise_key(SHARD)).unwrap();

@@ -64,8 +64,8 @@ impl ReplicatedCommand for RecordCheckpoint {
         let vault = context.batch.vault();
         let Checkpoint { size, root, .. } = match read(&command.note, context.batch.row()) {
             Ok(checkpoint) if checkpoint.origin.vault == vault => checkpoint,
-            Ok(_) => return Ok(CommandResult::CheckpointRefused(CheckpointRejection::OtherLog)),
-            Err(refusal) => return Ok(CommandResult::CheckpointRefused(refusal)),
+            Ok(_) => return Ok(CommandResult::CheckpointRejected(CheckpointRejection::OtherLog)),
+            Err(refusal) => return Ok(CommandResult::CheckpointRejected(refusal)),
         };
         context.output.rows.push(RowWrite {
             family: Family::Blocks,
@@ -162,7 +162,7 @@ mod tests {
         ];
         for (note, refusal) in cases {
             let (result, noted) = record(&mut machine, &note);
-            assert_eq!(result, CommandResult::CheckpointRefused(refusal));
+            assert_eq!(result, CommandResult::CheckpointRejected(refusal));
             assert!(noted.is_empty());
         }
         let rows = machine.rows.family(Family::Blocks);

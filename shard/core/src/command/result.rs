@@ -25,7 +25,7 @@ pub enum CommandResult {
     /// The signed checkpoint was recorded.
     CheckpointRecorded,
     /// The signed checkpoint was rejected.
-    CheckpointRefused(CheckpointRejection),
+    CheckpointRejected(CheckpointRejection),
     /// The shard does not own the vault in the command's epoch.
     WrongShard {
         /// The owner epoch known to this replica.

@@ -33,7 +33,7 @@ pub use access::{GRANTS_MAX, RemoveGrant, SetAccessMode, SetGrant};
 pub use bootstrap_cluster::{BootstrapCluster, FOUNDERS_MAX, Founder};
 pub use draft::EntityView;
 pub use entity::{FIRST_BUNDLE, FIRST_OWNER_EPOCH, FIRST_REPLICA_ID, PUBLIC_ID_MAX};
-pub use hand_over::{BeginHandOver, DecideHandOver, EndHandOver};
+pub use hand_over::{BeginVaultMove, DecideVaultMove, EndVaultMove};
 pub use metadata_command::InvalidCommand;
 pub use namespaces::{
     CreateNamespace, CreateNamespaceAs, DeleteNamespace, LIVE_VAULTS_COUNTED_MAX, RenameNamespace,
@@ -197,11 +197,11 @@ system_command_table! {
     /// Creates a shard on the nodes of another one.
     20 => CreateSibling,
     /// Begins an ownership transfer of vaults to a shard on the same nodes.
-    21 => BeginHandOver,
+    21 => BeginVaultMove,
     /// Commits or aborts an ownership transfer.
-    22 => DecideHandOver,
+    22 => DecideVaultMove,
     /// Removes the record of an ownership transfer.
-    23 => EndHandOver,
+    23 => EndVaultMove,
     /// Removes a shard without vaults.
     24 => CloseShard,
     /// Begins to move vaults to a shard on other nodes.

@@ -256,11 +256,11 @@ impl Cluster {
             next.push(Input::Applied { shard, index });
         }
         next.extend(self.execute_slow(id, &mut effects));
-        self.take_answers(id, effects);
+        self.take_responses(id, effects);
         next
     }
 
-    fn take_answers(&mut self, id: u64, effects: Effects) {
+    fn take_responses(&mut self, id: u64, effects: Effects) {
         for proposed in effects.proposed {
             let text = self.waiting.remove(&proposed.token).expect("each token is answered once");
             self.acknowledged.insert((proposed.shard, text));

@@ -36,7 +36,7 @@ impl RaftReplica {
         let unknown = self.pending.drain(..).flat_map(|one| one.tokens);
         let refusal = Refusal::OutcomeUnknown;
         effects.replies.extend(unknown.map(|token| Reply { token, refusal }));
-        self.refuse_reads(effects);
+        self.reject_reads(effects);
         {
             let mut offers = self.raw.store().offers.borrow_mut();
             offers.clear();

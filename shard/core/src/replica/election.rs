@@ -63,7 +63,7 @@ impl RaftReplica {
         }
         self.ticks_leading = self.ticks_leading.saturating_add(1);
         match self.damage {
-            Some(_) => self.step_down_if_stuck(full_nodes) || self.transfer_leadership_if_damaged(),
+            Some(_) => self.step_down_if_stuck(full_nodes) || self.transfer_leadership_if_corrupt(),
             None => self.transfer_to_preferred(lagging_nodes),
         }
     }

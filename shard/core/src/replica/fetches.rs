@@ -43,7 +43,7 @@ impl RaftReplica {
     /// member that needs them gets a snapshot. If the log already starts there, the corruption is in its bounds or hard
     /// state. These are rewritten, because an idle shard would not rewrite them, and without them the replica could not
     /// vote after its next start.
-    pub(crate) fn log_damaged(&mut self, effects: &mut Effects) {
+    pub(crate) fn log_corrupt(&mut self, effects: &mut Effects) {
         let (begins, index) = (self.raw.store().cache.first_index() - 1, self.applied);
         if index < begins || self.damage.is_some() || self.is_frozen() {
             return;
@@ -58,11 +58,11 @@ impl RaftReplica {
         effects.truncations.push(TruncateLog { shard, replica_id, first, index, term, replaced });
     }
 
-    /// Like [`RaftReplica::log_damaged`], but found by a fetch.
+    /// Like [`RaftReplica::log_corrupt`], but found by a fetch.
     pub(crate) fn log_unreadable(&mut self, low: u64, effects: &mut Effects) {
         // Only entries were read.
         if self.applied >= self.raw.store().cache.first_index() {
-            self.log_damaged(effects);
+            self.log_corrupt(effects);
         }
         if low < self.raw.store().cache.first_index() {
             return self.fetched(low, Vec::new(), effects);

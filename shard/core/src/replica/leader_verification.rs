@@ -14,7 +14,7 @@ use raft::StateRole;
 
 use super::RaftReplica;
 use crate::effects::{Effects, Lane, OutMessage, RaftMessage};
-use crate::refused_message::{MessageFault, RefusedMessage};
+use crate::refused_message::{MessageFault, RejectedMessage};
 
 /// The first byte of every non-Raft shard message.
 pub(super) const NON_RAFT_PREFIX: u8 = 0;
@@ -176,7 +176,7 @@ impl RaftReplica {
             },
         };
         let shard = self.shard;
-        effects.refused.extend(fault.map(|fault| RefusedMessage { shard, from, fault }));
+        effects.refused.extend(fault.map(|fault| RejectedMessage { shard, from, fault }));
     }
 
     /// This replica's leader, which may be itself, and its node.

@@ -7,7 +7,7 @@ use std::mem;
 use raft::{ReadState, StateRole};
 
 use super::RaftReplica;
-use crate::effects::{Effects, Now, ReadAnswer, Refusal, Token};
+use crate::effects::{Effects, Now, ReadResponse, Refusal, Token};
 
 /// A read that waits for a ReadIndex request, or is part of one.
 pub(super) struct WaitingRead {
@@ -35,7 +35,7 @@ impl RaftReplica {
 
     pub(super) fn start_read_round(&mut self, now: Now, effects: &mut Effects) {
         if self.is_machine_stopped() {
-            return self.refuse_reads(effects);
+            return self.reject_reads(effects);
         }
         if self.round.as_ref().is_some_and(|round| round.ticks_left == 0) {
             let lost = self.round.take().expect("just seen");
@@ -56,7 +56,7 @@ impl RaftReplica {
             }
         }
         let answers = refused.into_iter();
-        effects.reads.extend(answers.map(|(token, why)| ReadAnswer { token, result: Err(why) }));
+        effects.reads.extend(answers.map(|(token, why)| ReadResponse { token, result: Err(why) }));
         let leads = self.raw.raft.state == StateRole::Leader;
         if kept.is_empty() || (leads && !self.raw.raft.commit_to_current_term()) {
             // raft drops a read before the term's first commit (trap 12); it waits here.
@@ -89,12 +89,12 @@ impl RaftReplica {
     }
 
     /// Rejects every waiting read, because the local state no longer follows the log.
-    pub(super) fn refuse_reads(&mut self, effects: &mut Effects) {
+    pub(super) fn reject_reads(&mut self, effects: &mut Effects) {
         let result = Err(self.redirect_rejection());
         let asked = self.round.take().map_or(Vec::new(), |round| round.reads);
         let confirmed = mem::take(&mut self.confirmed).into_iter().flat_map(|(_, reads)| reads);
         let waiting = mem::take(&mut self.reads).into_iter().chain(asked).chain(confirmed);
-        effects.reads.extend(waiting.map(|read| ReadAnswer { token: read.token, result }));
+        effects.reads.extend(waiting.map(|read| ReadResponse { token: read.token, result }));
     }
 
     pub(super) fn answer_confirmed(&mut self, effects: &mut Effects) {
@@ -104,9 +104,9 @@ impl RaftReplica {
                 return true;
             }
             let answers = reads.drain(..);
-            effects
-                .reads
-                .extend(answers.map(|read| ReadAnswer { token: read.token, result: Ok(applied) }));
+            effects.reads.extend(
+                answers.map(|read| ReadResponse { token: read.token, result: Ok(applied) }),
+            );
             false
         });
     }

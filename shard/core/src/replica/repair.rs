@@ -50,7 +50,7 @@ pub(super) struct Damage {
     /// Ticks beyond an election timeout without a leader.
     ticks_alone: usize,
     /// The leader tick at which the last leadership transfer was attempted.
-    asked_at: Option<u32>,
+    requested_at: Option<u32>,
     /// The term in which this replica leads, and the highest match index of a healthy member in that term.
     reached: (u64, u64),
     /// Ticks since that index last advanced.
@@ -61,9 +61,17 @@ pub(super) struct Damage {
 
 impl Damage {
     fn new(machine: Machine, wanted: u64) -> Damage {
-        let (ticks_alone, asked_at, reached) = (0, None, (0, 0));
+        let (ticks_alone, requested_at, reached) = (0, None, (0, 0));
         let (ticks_stuck, times_stepped_down) = (0, 0);
-        Damage { machine, wanted, ticks_alone, asked_at, reached, ticks_stuck, times_stepped_down }
+        Damage {
+            machine,
+            wanted,
+            ticks_alone,
+            requested_at,
+            reached,
+            ticks_stuck,
+            times_stepped_down,
+        }
     }
 
     /// True while committed entries do not reach the state machine.
@@ -108,7 +116,7 @@ impl RaftReplica {
         self.keep_election_timeout();
         // Try to transfer leadership immediately, and then every few ticks.
         self.ticks_leading = 0;
-        self.transfer_leadership_if_damaged();
+        self.transfer_leadership_if_corrupt();
     }
 
     /// True if the replica campaigns only after a long time without a leader: its state machine is stopped, or it
@@ -182,20 +190,20 @@ impl RaftReplica {
 
     /// Transfers leadership to the most up-to-date voter with an intact state. True if there is one. Otherwise this
     /// replica stays the leader: the others could do no better.
-    pub(super) fn transfer_leadership_if_damaged(&mut self) -> bool {
+    pub(super) fn transfer_leadership_if_corrupt(&mut self) -> bool {
         let raft = &self.raw.raft;
         // Not at fixed ticks: raft-rs resets its activity flags every election timeout, and after a failed transfer
         // that could happen right before each attempt.
         let pause = self.config.spread_ticks.clamp(1, 10);
-        let asked_at = self.damage.and_then(|damage| damage.asked_at);
-        let is_time =
-            asked_at.is_none_or(|at| self.ticks_leading < at || self.ticks_leading - at >= pause);
+        let requested_at = self.damage.and_then(|damage| damage.requested_at);
+        let is_time = requested_at
+            .is_none_or(|at| self.ticks_leading < at || self.ticks_leading - at >= pause);
         if raft.state != StateRole::Leader || raft.lead_transferee.is_some() || !is_time {
             return false;
         }
         if let Some((_, best)) = self.best_voter(false, &BTreeSet::new()) {
             let now = self.ticks_leading;
-            self.damage.iter_mut().for_each(|damage| damage.asked_at = Some(now));
+            self.damage.iter_mut().for_each(|damage| damage.requested_at = Some(now));
             self.transfer(ReplicaId(best));
             return true;
         }

@@ -327,7 +327,7 @@ fn empty_log_rewrites_corrupt_bounds_and_hard_state() {
     let mut replica = replica();
     // Nothing was written since the shard began: the log starts after entry 5.
     let mut effects = Effects::default();
-    replica.log_damaged(&mut effects);
+    replica.log_corrupt(&mut effects);
     let [one] = effects.truncations.as_slice() else { panic!("{effects:?}") };
     assert_eq!((one.first, one.index, one.term), (6, 5, 5), "no entry is deleted");
     let replaced = one.replaced.map(|hs| (hs.term, hs.vote, hs.commit));

@@ -68,7 +68,7 @@ fn receive_verifies_bytes_from_before_restart() {
     assert_eq!(staging.next(), Some((1, 0)));
     assert!(transfer(&outgoing, &mut staging, usize::MAX));
     staging.finish().unwrap();
-    assert_eq!(node.metrics.snapshot().snapshots_refused, 1);
+    assert_eq!(node.metrics.snapshot().snapshots_rejected, 1);
 }
 
 #[test]

@@ -151,7 +151,7 @@ fn install_leaves_corrupt_vault_row_to_adopting_shard() {
         batch.write().unwrap();
         let before = vault_rows_of(&node.store, vault);
         let install = all.install_as(kind);
-        assert_eq!(install.left_damaged(), [(vault, OTHER)], "{kind:?}");
+        assert_eq!(install.left_corrupt(), [(vault, OTHER)], "{kind:?}");
         run(install, &never()).unwrap();
         assert_eq!(vault_rows_of(&node.store, vault), before, "{kind:?}");
         // The owner has the vault cached in memory and continues.
@@ -225,7 +225,7 @@ fn create_fails_without_corruption_if_vault_has_later_owner() {
     batch.write().unwrap();
     let error = source.snapshots().create(&source.store, &wanted(), &never()).unwrap_err();
     let is_it = matches!(error, SnapshotError::LaterOwner { vault, .. } if vault == VAULTS[0]);
-    assert!(is_it && !error.is_damage(), "{error}");
+    assert!(is_it && !error.is_corruption(), "{error}");
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn create_reports_corruption_if_vault_row_has_earlier_owner() {
     batch.put(Family::Vaults, &owned_row_key(SHARD, vault), &line.encode());
     batch.write().unwrap();
     let error = source.snapshots().create(&source.store, &wanted(), &never()).unwrap_err();
-    assert!(error.is_damage(), "no log entry can resolve this: {error}");
+    assert!(error.is_corruption(), "no log entry can resolve this: {error}");
 }
 
 #[test]

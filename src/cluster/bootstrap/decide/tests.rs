@@ -43,7 +43,7 @@ fn view(me: u8, expect: usize, peers: &[u8]) -> BootstrapView {
         is_list_complete: true,
         is_stable: false,
         is_proposer_gone: false,
-        silent_founders: 0,
+        silent_initial_members: 0,
     }
 }
 
@@ -56,9 +56,9 @@ fn promise_is_abandoned_only_if_no_member_can_have_adopted_it() {
     held.peers[0].promise.clone_from(&held.promise);
     assert_eq!(next_step(&held), waits, "it was there a moment ago");
     held.is_proposer_gone = true;
-    held.silent_founders = 1;
+    held.silent_initial_members = 1;
     assert_eq!(next_step(&held), waits, "another initial member may have adopted it");
-    held.silent_founders = 0;
+    held.silent_initial_members = 0;
     assert_eq!(next_step(&held), Step::Abandon);
     held.peers[0].cluster = Some(ClusterId([7; 16]));
     assert_eq!(next_step(&held), Step::Complete);
@@ -309,7 +309,7 @@ impl World {
             is_stable,
             // A proposer counts as gone only after a timeout, and these schedules have no clock.
             is_proposer_gone: false,
-            silent_founders: 0,
+            silent_initial_members: 0,
         };
         match next_step(&view) {
             Step::Join(cluster) => {
@@ -481,7 +481,7 @@ impl World {
 
 #[test]
 fn bootstrap_creates_exactly_one_cluster_under_any_schedule() {
-    let (mut founded_in_disorder, mut released) = (0, 0);
+    let (mut bootstrapped_in_disorder, mut released) = (0, 0);
     for seed in 0..20_000 {
         let mut world = World::new(seed);
         for _ in 0..400 {
@@ -489,7 +489,7 @@ fn bootstrap_creates_exactly_one_cluster_under_any_schedule() {
             let clusters = world.clusters();
             assert!(clusters.len() <= 1, "seed {seed}: {clusters:?}");
         }
-        founded_in_disorder += world.clusters().len();
+        bootstrapped_in_disorder += world.clusters().len();
         released += world.released;
         for _ in 0..12 {
             world.calm();
@@ -499,6 +499,6 @@ fn bootstrap_creates_exactly_one_cluster_under_any_schedule() {
         assert!(world.nodes.iter().all(is_member), "seed {seed}: a node is left alone");
     }
     // The schedules are useful only if they reach the interesting states.
-    assert!(founded_in_disorder > 5_000, "{founded_in_disorder}");
+    assert!(bootstrapped_in_disorder > 5_000, "{bootstrapped_in_disorder}");
     assert!(released > 100, "{released}");
 }

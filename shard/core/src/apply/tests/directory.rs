@@ -20,7 +20,7 @@ use crate::view::{Family, MemoryRows, RowWrite};
 
 const POSITION: EntryPosition = EntryPosition { shard: 0, term: 5, index: 5, timestamp_ns: 77 };
 
-fn founded_rows() -> MemoryRows {
+fn bootstrapped_rows() -> MemoryRows {
     let mut rows = MemoryRows::default();
     let row = ShardRow { applied_index: 5, applied_term: 5, ..ShardRow::default() };
     let (family, key) = (Family::Vaults, shard_row_key(ShardId::SYSTEM));
@@ -50,7 +50,7 @@ fn commands() -> Vec<Vec<u8>> {
 
 /// Applies entries with the given commands; returns the rows and the results.
 fn run(entries: &[&[Vec<u8>]]) -> (MemoryRows, Vec<CommandResult>) {
-    let mut rows = founded_rows();
+    let mut rows = bootstrapped_rows();
     let mut applier = Applier::new(Default::default());
     let mut answers = Vec::new();
     for (index, commands) in (6u64..).zip(entries) {
@@ -77,8 +77,8 @@ fn system_commands_in_one_entry_see_earlier_ones() {
     let commands = commands();
     let (together, answers) = run(&[&commands]);
     let one_by_one: Vec<&[Vec<u8>]> = commands.chunks(1).collect();
-    let (separate, separate_answers) = run(&one_by_one);
-    assert_eq!(answers, separate_answers);
+    let (separate, separate_responses) = run(&one_by_one);
+    assert_eq!(answers, separate_responses);
     for place in [1, 5] {
         let answer = &answers[place];
         assert!(matches!(answer, CommandResult::System(SystemResult::Refused(_))), "{answer:?}");
@@ -112,7 +112,7 @@ fn system_commands_in_one_entry_see_earlier_ones() {
 
 #[test]
 fn scan_merges_store_with_batch_changes_in_order() {
-    let mut rows = founded_rows();
+    let mut rows = bootstrapped_rows();
     let run = |rows: &MemoryRows, operations: &[Operation]| {
         let mut batch = VaultBatch::new(VaultRef::SYSTEM);
         batch.set_state(LoadedVault::load(VaultRef::SYSTEM, rows).unwrap());

@@ -257,7 +257,7 @@ fn corruption_in_moved_vault_does_not_stop_source_shard() {
     let mut node = Node::new();
     node.commit(SHARD, 1, &keyed(1, &[set("a", "1")]));
     let late = node.entry(SHARD, &[command(vault(), &keyed(2, &[set("a", "2")]))]);
-    let damaged_apply = |node: &mut Node, entry: &CommittedEntries| {
+    let corrupt_apply = |node: &mut Node, entry: &CommittedEntries| {
         let machine = &mut node.machine;
         let view = Damaged { rows: &machine.rows, vault: vault() };
         let mut output = ApplyOutput::default();
@@ -265,14 +265,14 @@ fn corruption_in_moved_vault_does_not_stop_source_shard() {
         machine.restart();
         applied.map(|()| output)
     };
-    assert!(damaged_apply(&mut node, &late).is_err(), "it has the vault");
+    assert!(corrupt_apply(&mut node, &late).is_err(), "it has the vault");
     node.batch(&[late]).unwrap();
     node.command(SHARD, release(1));
     let adoption = adopt(2, Some(node.released_tip()));
     node.command(OTHER, adoption);
     let write = command(vault(), &keyed(3, &[set("a", "3")]));
     let late = node.entry(SHARD, &[write, release(1), release(0)]);
-    let output = damaged_apply(&mut node, &late).unwrap();
+    let output = corrupt_apply(&mut node, &late).unwrap();
     let results: Vec<_> = output.replies.into_iter().map(|reply| reply.result).collect();
     assert_eq!(node.batch(&[late]), Ok(results), "a healthy replica returns the same results");
     let theirs = command_at(
@@ -282,7 +282,7 @@ fn corruption_in_moved_vault_does_not_stop_source_shard() {
         &keyed(4, &[set("a", "4")]).encode(),
     );
     let theirs = node.entry(OTHER, &[theirs]);
-    assert!(damaged_apply(&mut node, &theirs).is_err(), "the new owner must read the vault");
+    assert!(corrupt_apply(&mut node, &theirs).is_err(), "the new owner must read the vault");
 }
 
 #[test]

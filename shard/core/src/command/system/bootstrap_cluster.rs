@@ -38,7 +38,7 @@ const BUNDLE_SKEW_SECONDS: u64 = 10;
 /// Tag of a fixed threshold. A majority is not encoded, for compatibility with the original format.
 const THRESHOLD_FIXED: u8 = 2;
 /// Minimum encoded length of an initial member.
-const FOUNDER_LEN_MIN: usize = 2 + 16 + 32 + 2 + 2;
+const INITIAL_MEMBER_LEN_MIN: usize = 2 + 16 + 32 + 2 + 2;
 
 /// An initial member of the cluster.
 pub type Founder = RegisterNode;
@@ -113,7 +113,7 @@ impl MetadataCommand for BootstrapCluster {
         let data_shards = reader.u32("data shards")?;
         let domain = reader.text_u16("domain", NAME_BYTES_MAX)?.to_owned();
         let count = usize::from(reader.u8("member count")?);
-        let limits = (FOUNDERS_MAX, FOUNDER_LEN_MIN);
+        let limits = (FOUNDERS_MAX, INITIAL_MEMBER_LEN_MIN);
         let founders = reader.list("member count", count, limits, Founder::read)?;
         let threshold = read_threshold(reader)?;
         Ok(BootstrapCluster {
@@ -205,7 +205,7 @@ fn read_threshold(reader: &mut Reader<'_>) -> Result<Threshold, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::super::SystemCommand;
-    use super::super::script::{Script, TIME_NS, founded_by, run};
+    use super::super::script::{Script, TIME_NS, bootstrapped_by, run};
     use super::*;
 
     #[test]
@@ -239,12 +239,15 @@ mod tests {
         assert_eq!((bundle.max_age_seconds, bundle.skew_seconds), (60, 10));
         let voters = bundle.voters.iter().map(|voter| (voter.node.0, voter.name.as_str()));
         assert_eq!(voters.collect::<Vec<_>>(), [(1, "a"), (2, "b"), (3, "c")]);
-        assert_eq!(bundle.voters[1].public_key, founded_by(&["a", "b"]).founders[1].public_key);
+        assert_eq!(
+            bundle.voters[1].public_key,
+            bootstrapped_by(&["a", "b"]).founders[1].public_key
+        );
     }
 
     #[test]
     fn bootstrap_sets_cosigning_threshold() {
-        let with = |threshold| BootstrapCluster { threshold, ..founded_by(&["a", "b", "c"]) };
+        let with = |threshold| BootstrapCluster { threshold, ..bootstrapped_by(&["a", "b", "c"]) };
         let majority =
             SystemCommand::BootstrapCluster(with(Threshold::Majority)).encode().expect("legal");
         for voters in 1..=3 {
@@ -275,21 +278,21 @@ mod tests {
         let refused = |found: &BootstrapCluster| {
             SystemCommand::BootstrapCluster(found.clone()).encode().is_err()
         };
-        assert!(!refused(&founded_by(&["a", "b"])));
+        assert!(!refused(&bootstrapped_by(&["a", "b"])));
         for names in [&["b", "a"][..], &["a", "a"], &[], &["a", "b", "c", "d", "e", "f", "g", "h"]]
         {
-            assert!(refused(&founded_by(names)), "{names:?}");
+            assert!(refused(&bootstrapped_by(names)), "{names:?}");
         }
-        let mut same_store = founded_by(&["a", "b"]);
+        let mut same_store = bootstrapped_by(&["a", "b"]);
         same_store.founders[1].store_id = same_store.founders[0].store_id;
         assert!(refused(&same_store));
-        let mut same_key = founded_by(&["a", "b"]);
+        let mut same_key = bootstrapped_by(&["a", "b"]);
         same_key.founders[1].public_key = same_key.founders[0].public_key;
         assert!(refused(&same_key));
-        let mut bad_domain = founded_by(&["a"]);
+        let mut bad_domain = bootstrapped_by(&["a"]);
         bad_domain.domain = "Test/ledger".to_owned();
         assert!(refused(&bad_domain));
-        let mut no_replicas = founded_by(&["a"]);
+        let mut no_replicas = bootstrapped_by(&["a"]);
         no_replicas.replication_factor = 0;
         assert!(refused(&no_replicas));
     }

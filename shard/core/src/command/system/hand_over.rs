@@ -2,7 +2,7 @@
 //!
 //! A transfer is begun, decided and ended by three commands, with `_system` acting as the coordinator of a two-phase
 //! commit. Each shard takes part in at most one transfer at a time, and its record is all that a new leader of
-//! `_system` needs to resume it. Only the decision (see [`DecideHandOver`]) changes a vault's owner, and it is made
+//! `_system` needs to resume it. Only the decision (see [`DecideVaultMove`]) changes a vault's owner, and it is made
 //! once.
 
 use ledger_proof::encoding::{DecodeError, Field as _, Reader, Writer};
@@ -21,20 +21,20 @@ use crate::command::adopt_vault::ReleasedTip;
 use crate::entry::ELASTIC_LEVEL;
 
 /// Key prefix of ownership transfer records.
-pub const HAND_OVER_PREFIX: &str = "handover/";
+pub const VAULT_MOVE_PREFIX: &str = "handover/";
 /// Maximum number of vaults in one transfer.
 pub const HAND_OVER_VAULTS_MAX: usize = 64;
 /// Bytes of a vault in a record, without its tip.
 const VAULT_LEN: usize = VaultRef::LEN + 8;
 
 /// Key of the transfer record of a source shard.
-pub fn hand_over_key(source: ShardId) -> String {
-    format!("{HAND_OVER_PREFIX}{source}")
+pub fn vault_move_key(source: ShardId) -> String {
+    format!("{VAULT_MOVE_PREFIX}{source}")
 }
 
 /// The outcome of an ownership transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum HandOverDecision {
+pub enum VaultMoveDecision {
     /// Undecided: the source is releasing the vaults.
     Open,
     /// Committed: the target owns the vaults in the next epoch. Holds each vault's tip, as confirmed by every replica.
@@ -54,7 +54,7 @@ pub struct MovingVault {
 
 /// An ownership transfer in progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HandOverEntity {
+pub struct VaultMoveEntity {
     /// Unique ID of the transfer.
     pub id: u64,
     /// Shard that releases the vaults.
@@ -64,10 +64,10 @@ pub struct HandOverEntity {
     /// Vaults being transferred, in ascending order.
     pub vaults: Vec<MovingVault>,
     /// Outcome of the transfer, once decided.
-    pub decision: HandOverDecision,
+    pub decision: VaultMoveDecision,
 }
 
-impl HandOverEntity {
+impl VaultMoveEntity {
     /// True if the shard is the source or the target.
     pub fn involves(&self, shard: ShardId) -> bool {
         [self.source, self.target].contains(&shard)
@@ -76,14 +76,14 @@ impl HandOverEntity {
     /// Returns the vault's next owner and owner epoch, or `None` before the decision.
     pub fn next_owner(&self, vault: &MovingVault) -> Option<(ShardId, OwnerEpoch)> {
         match self.decision {
-            HandOverDecision::Open => None,
-            HandOverDecision::Target(_) => Some((self.target, vault.owner_epoch.next())),
-            HandOverDecision::Source => Some((self.source, vault.owner_epoch.next().next())),
+            VaultMoveDecision::Open => None,
+            VaultMoveDecision::Target(_) => Some((self.target, vault.owner_epoch.next())),
+            VaultMoveDecision::Source => Some((self.source, vault.owner_epoch.next().next())),
         }
     }
 }
 
-impl SystemEntity for HandOverEntity {
+impl SystemEntity for VaultMoveEntity {
     const KIND: &'static str = "ownership transfer entity";
 
     #[expect(clippy::expect_used, reason = "`check` or decoding has limited the count")]
@@ -97,16 +97,16 @@ impl SystemEntity for HandOverEntity {
             writer.u64(vault.owner_epoch.0);
         }
         match &self.decision {
-            HandOverDecision::Open => writer.u8(0),
-            HandOverDecision::Target(tips) => {
+            VaultMoveDecision::Open => writer.u8(0),
+            VaultMoveDecision::Target(tips) => {
                 writer.u8(1);
                 write_tips(tips, writer);
             }
-            HandOverDecision::Source => writer.u8(2),
+            VaultMoveDecision::Source => writer.u8(2),
         }
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<HandOverEntity, DecodeError> {
+    fn read(reader: &mut Reader<'_>) -> Result<VaultMoveEntity, DecodeError> {
         let id = reader.u64("transfer ID")?;
         let source = ShardId(reader.u64("source")?);
         let target = ShardId(reader.u64("target")?);
@@ -115,20 +115,20 @@ impl SystemEntity for HandOverEntity {
             Ok(MovingVault { vault, owner_epoch: OwnerEpoch(reader.u64("owner epoch")?) })
         })?;
         let decision = match reader.u8("decision")? {
-            0 => HandOverDecision::Open,
-            1 => HandOverDecision::Target(read_tips(reader)?),
-            2 => HandOverDecision::Source,
+            0 => VaultMoveDecision::Open,
+            1 => VaultMoveDecision::Target(read_tips(reader)?),
+            2 => VaultMoveDecision::Source,
             value => {
                 return Err(DecodeError::UnknownValue { field: "decision", value: value.into() });
             }
         };
-        if let HandOverDecision::Target(tips) = &decision
+        if let VaultMoveDecision::Target(tips) = &decision
             && tips.len() != vaults.len()
         {
             let rule = "must be one for each vault";
             return Err(DecodeError::Invalid { field: "released tips", rule });
         }
-        Ok(HandOverEntity { id, source, target, vaults, decision })
+        Ok(VaultMoveEntity { id, source, target, vaults, decision })
     }
 }
 
@@ -166,8 +166,8 @@ fn read_tips(reader: &mut Reader<'_>) -> Result<Vec<ReleasedTip>, DecodeError> {
 }
 
 impl Draft<'_> {
-    pub(super) fn hand_overs(&self) -> Result<Vec<HandOverEntity>, SystemFault> {
-        self.list(HAND_OVER_PREFIX)
+    pub(super) fn hand_overs(&self) -> Result<Vec<VaultMoveEntity>, SystemFault> {
+        self.list(VAULT_MOVE_PREFIX)
     }
 
     /// True if the shard is the source or the target of a transfer.
@@ -176,28 +176,28 @@ impl Draft<'_> {
     }
 
     /// Rejects the command if the shard takes part in a transfer.
-    pub(super) fn check_no_hand_over(&self, shard: ShardId) -> Result<(), PlanError> {
+    pub(super) fn check_no_vault_move(&self, shard: ShardId) -> Result<(), PlanError> {
         reject_if(self.is_handing_over(shard)?, SystemRejection::ShardTransferInProgress { shard })
     }
 
     /// Rejects the command if the vault is being transferred.
     pub(super) fn check_not_moving(&self, vault: VaultRef) -> Result<(), PlanError> {
         let is_moving =
-            |one: &HandOverEntity| one.vaults.iter().any(|moving| moving.vault == vault);
+            |one: &VaultMoveEntity| one.vaults.iter().any(|moving| moving.vault == vault);
         let is_moving = self.hand_overs()?.iter().any(is_moving);
         reject_if(is_moving, SystemRejection::VaultMoving { vault })
     }
 }
 
 /// Name of the counter of transfer IDs, which the first transfer creates.
-const HAND_OVER_SEQUENCE: &str = "handover";
+const VAULT_MOVE_SEQUENCE: &str = "handover";
 
-/// Begins an ownership transfer of vaults to another shard on the same nodes. Until [`EndHandOver`], the membership of
+/// Begins an ownership transfer of vaults to another shard on the same nodes. Until [`EndVaultMove`], the membership of
 /// both shards is frozen and the vaults cannot be deleted.
 ///
 /// Fields: `source u64 ‖ target u64 ‖ vault count u16 ‖ vaults 16`, strictly ascending.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BeginHandOver {
+pub struct BeginVaultMove {
     /// Shard that releases the vaults.
     pub source: ShardId,
     /// Shard that adopts the vaults.
@@ -206,7 +206,7 @@ pub struct BeginHandOver {
     pub vaults: Vec<VaultRef>,
 }
 
-impl MetadataCommand for BeginHandOver {
+impl MetadataCommand for BeginVaultMove {
     const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
 
     fn check(&self) -> Result<(), InvalidCommand> {
@@ -219,31 +219,31 @@ impl MetadataCommand for BeginHandOver {
         write_vaults(&self.vaults, out);
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<BeginHandOver, DecodeError> {
+    fn read(reader: &mut Reader<'_>) -> Result<BeginVaultMove, DecodeError> {
         let source = ShardId(reader.u64("source")?);
         let target = ShardId(reader.u64("target")?);
-        Ok(BeginHandOver { source, target, vaults: read_vaults(reader, HAND_OVER_VAULTS_MAX)? })
+        Ok(BeginVaultMove { source, target, vaults: read_vaults(reader, HAND_OVER_VAULTS_MAX)? })
     }
 
     fn plan(&self, draft: &mut Draft<'_>) -> Answer {
-        let BeginHandOver { source, target, .. } = *self;
-        if let Some(known) = draft.get::<HandOverEntity>(&hand_over_key(source))? {
+        let BeginVaultMove { source, target, .. } = *self;
+        if let Some(known) = draft.get::<VaultMoveEntity>(&vault_move_key(source))? {
             let is_this = known.target == target
                 && known.vaults.iter().map(|moving| moving.vault).eq(self.vaults.iter().copied());
             reject_if(!is_this, SystemRejection::ShardTransferInProgress { shard: source })?;
-            return Ok(SystemResult::HandOverBegun { id: known.id });
+            return Ok(SystemResult::VaultMoveBegun { id: known.id });
         }
         check_siblings(source, target, draft)?;
         draft.check_relocations(self)?;
         let vaults = self.vaults.iter().map(|&vault| movable(vault, source, draft));
         let vaults = vaults.collect::<Result<_, _>>()?;
-        let counter = sequence_key(HAND_OVER_SEQUENCE);
+        let counter = sequence_key(VAULT_MOVE_SEQUENCE);
         let id = draft.get::<SequenceEntity>(&counter)?.map_or(1, |counter| counter.next);
         draft.put(counter, &SequenceEntity { next: increment(id, "transfer ID")? });
-        let decision = HandOverDecision::Open;
-        let record = HandOverEntity { id, source, target, vaults, decision };
-        draft.put(hand_over_key(source), &record);
-        Ok(SystemResult::HandOverBegun { id })
+        let decision = VaultMoveDecision::Open;
+        let record = VaultMoveEntity { id, source, target, vaults, decision };
+        draft.put(vault_move_key(source), &record);
+        Ok(SystemResult::VaultMoveBegun { id })
     }
 }
 
@@ -261,7 +261,7 @@ fn check_siblings(source: ShardId, target: ShardId, draft: &Draft<'_>) -> Result
     let mut nodes = Vec::new();
     for shard in [source, target] {
         let entity = settled_shard(shard, draft)?;
-        draft.check_no_hand_over(shard)?;
+        draft.check_no_vault_move(shard)?;
         // Until its recovery ends, a newly adopted vault would be counted as lost.
         let is_recovering = draft.get::<RecoveryEntity>(&recovery_key(shard))?.is_some();
         reject_if(is_recovering, SystemRejection::ShardRecovers { shard })?;
@@ -292,7 +292,7 @@ pub(super) fn movable(
 /// Fields: `source u64 ‖ id u64 ‖ has tips u8 ‖ tip count u16 ‖ (height u64 ‖ block hash 32)*`; the count and the tips
 /// only if there are some.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DecideHandOver {
+pub struct DecideVaultMove {
     /// Source shard of the transfer to decide.
     pub source: ShardId,
     /// ID of the transfer.
@@ -302,7 +302,7 @@ pub struct DecideHandOver {
     pub released: Option<Vec<ReleasedTip>>,
 }
 
-impl MetadataCommand for DecideHandOver {
+impl MetadataCommand for DecideVaultMove {
     const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
 
     fn check(&self) -> Result<(), InvalidCommand> {
@@ -319,36 +319,36 @@ impl MetadataCommand for DecideHandOver {
         }
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<DecideHandOver, DecodeError> {
+    fn read(reader: &mut Reader<'_>) -> Result<DecideVaultMove, DecodeError> {
         let source = ShardId(reader.u64("source")?);
         let id = reader.u64("transfer ID")?;
         let released = match reader.flag("has tips")? {
             true => Some(read_tips(reader)?),
             false => None,
         };
-        Ok(DecideHandOver { source, id, released })
+        Ok(DecideVaultMove { source, id, released })
     }
 
     fn plan(&self, draft: &mut Draft<'_>) -> Answer {
-        let DecideHandOver { source, id, ref released } = *self;
-        let record = draft.get::<HandOverEntity>(&hand_over_key(source))?;
+        let DecideVaultMove { source, id, ref released } = *self;
+        let record = draft.get::<VaultMoveEntity>(&vault_move_key(source))?;
         let mut record =
-            record.filter(|record| record.id == id).ok_or(SystemRejection::NoHandOver { id })?;
-        if record.decision == HandOverDecision::Open {
+            record.filter(|record| record.id == id).ok_or(SystemRejection::NoVaultMove { id })?;
+        if record.decision == VaultMoveDecision::Open {
             record.decision = match released {
-                None => HandOverDecision::Source,
+                None => VaultMoveDecision::Source,
                 Some(tips) if tips.len() == record.vaults.len() => {
-                    HandOverDecision::Target(tips.clone())
+                    VaultMoveDecision::Target(tips.clone())
                 }
-                Some(_) => return Err(SystemRejection::NoHandOver { id }.into()),
+                Some(_) => return Err(SystemRejection::NoVaultMove { id }.into()),
             };
             give(&record, draft)?;
         }
         let owner = match record.decision {
-            HandOverDecision::Target(_) => record.target,
+            VaultMoveDecision::Target(_) => record.target,
             _ => source,
         };
-        Ok(SystemResult::HandOverDecided { id, owner })
+        Ok(SystemResult::VaultMoveDecided { id, owner })
     }
 }
 
@@ -359,8 +359,8 @@ pub(super) fn abort_undecided_transfers(
 ) -> Result<(), SystemFault> {
     for mut record in draft.hand_overs()? {
         let is_concerned = shards(record.source) || shards(record.target);
-        if is_concerned && record.decision == HandOverDecision::Open {
-            record.decision = HandOverDecision::Source;
+        if is_concerned && record.decision == VaultMoveDecision::Open {
+            record.decision = VaultMoveDecision::Source;
             give(&record, draft)?;
         }
     }
@@ -369,7 +369,7 @@ pub(super) fn abort_undecided_transfers(
 
 /// Applies a decision: assigns each vault its next owner and epoch.
 #[expect(clippy::expect_used, reason = "both callers have just set the decision")]
-fn give(record: &HandOverEntity, draft: &mut Draft<'_>) -> Result<(), SystemFault> {
+fn give(record: &VaultMoveEntity, draft: &mut Draft<'_>) -> Result<(), SystemFault> {
     let source = record.source;
     for moving in &record.vaults {
         let (shard, owner_epoch) = record.next_owner(moving).expect("it is decided");
@@ -383,7 +383,7 @@ fn give(record: &HandOverEntity, draft: &mut Draft<'_>) -> Result<(), SystemFaul
         draft.delete(closing_key(shard));
         draft.put(key, &VaultEntity { shard, owner_epoch, ..entity });
     }
-    draft.put(hand_over_key(source), record);
+    draft.put(vault_move_key(source), record);
     Ok(())
 }
 
@@ -391,30 +391,30 @@ fn give(record: &HandOverEntity, draft: &mut Draft<'_>) -> Result<(), SystemFaul
 ///
 /// Fields: `source u64 ‖ id u64`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct EndHandOver {
+pub struct EndVaultMove {
     /// Source shard of the transfer to end.
     pub source: ShardId,
     /// ID of the transfer.
     pub id: u64,
 }
 
-impl MetadataCommand for EndHandOver {
+impl MetadataCommand for EndVaultMove {
     const FIRST_LEVEL: u16 = ELASTIC_LEVEL;
 
     ledger_proof::fields!(source, id);
 
     fn plan(&self, draft: &mut Draft<'_>) -> Answer {
-        let (id, key) = (self.id, hand_over_key(self.source));
-        let record = draft.get::<HandOverEntity>(&key)?.filter(|record| record.id == id);
+        let (id, key) = (self.id, vault_move_key(self.source));
+        let record = draft.get::<VaultMoveEntity>(&key)?.filter(|record| record.id == id);
         match record.map(|record| record.decision) {
             // Its vaults may be released already.
-            Some(HandOverDecision::Open) => {
-                return Err(SystemRejection::HandOverUndecided { id }.into());
+            Some(VaultMoveDecision::Open) => {
+                return Err(SystemRejection::VaultMoveUndecided { id }.into());
             }
             Some(_) => draft.delete(key),
             None => {}
         }
-        Ok(SystemResult::HandOverEnded { id })
+        Ok(SystemResult::VaultMoveEnded { id })
     }
 }
 
@@ -479,7 +479,7 @@ pub(super) mod tests {
         let (source, target) = (ShardId(1), ShardId(2));
         let is_legal = |vaults: &[u64]| {
             let vaults = vaults.iter().map(|vault| VaultRef::new(1, *vault)).collect();
-            BeginHandOver { source, target, vaults }.check().is_ok()
+            BeginVaultMove { source, target, vaults }.check().is_ok()
         };
         let most: Vec<u64> = (0..HAND_OVER_VAULTS_MAX as u64).collect();
         let more: Vec<u64> = (0..=HAND_OVER_VAULTS_MAX as u64).collect();

@@ -14,7 +14,7 @@ use ledger_types::{ShardId, VaultRef};
 use super::draft::{Draft, EntityView};
 use super::entity::{ShardVaultsEntity, shard_vaults_key};
 use super::hand_over::{
-    BeginHandOver, HAND_OVER_VAULTS_MAX, check_vaults, movable, read_vaults, write_vaults,
+    BeginVaultMove, HAND_OVER_VAULTS_MAX, check_vaults, movable, read_vaults, write_vaults,
 };
 use super::metadata_command::{Answer, InvalidCommand, MetadataCommand};
 use super::result::{PlanError, SystemFault, SystemRejection, SystemResult, reject_if};
@@ -50,7 +50,7 @@ pub struct RelocationEntity {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RelocationStep {
     /// Begin this ownership transfer. It is rejected while either shard takes part in another.
-    HandOver(BeginHandOver),
+    HandOver(BeginVaultMove),
     /// Wait for the planner: the transit shard's replicas are not in place yet, or a membership change is in progress.
     Placement,
     /// End the relocation.
@@ -81,7 +81,7 @@ impl RelocationEntity {
         let is_placed =
             !from.is_changing() && !to.is_changing() && nodes_of(&from) == nodes_of(&to);
         Ok(match is_placed {
-            true => RelocationStep::HandOver(BeginHandOver { source, target, vaults }),
+            true => RelocationStep::HandOver(BeginVaultMove { source, target, vaults }),
             false => RelocationStep::Placement,
         })
     }
@@ -102,7 +102,7 @@ impl RelocationEntity {
     }
 
     /// True if this is one of the relocation's two ownership transfers.
-    fn has_hand_over(&self, source: ShardId, target: ShardId) -> bool {
+    fn has_vault_move(&self, source: ShardId, target: ShardId) -> bool {
         [(self.source, self.transit), (self.transit, self.target)].contains(&(source, target))
     }
 }
@@ -140,10 +140,10 @@ impl Draft<'_> {
     }
 
     /// Rejects an ownership transfer that involves a relocation's vaults or transit shard but is not one of its steps.
-    pub(super) fn check_relocations(&self, hand_over: &BeginHandOver) -> Result<(), PlanError> {
-        let BeginHandOver { source, target, ref vaults } = *hand_over;
+    pub(super) fn check_relocations(&self, hand_over: &BeginVaultMove) -> Result<(), PlanError> {
+        let BeginVaultMove { source, target, ref vaults } = *hand_over;
         for relocation in self.relocations()? {
-            let is_own = relocation.has_hand_over(source, target);
+            let is_own = relocation.has_vault_move(source, target);
             let other = vaults.iter().find(|vault| relocation.vaults.contains(vault) != is_own);
             let refusal = match other {
                 Some(_) if is_own => SystemRejection::ShardRelocates { shard: relocation.transit },
@@ -258,7 +258,7 @@ impl MetadataCommand for EndRelocation {
         let (transit, key) = (self.transit, relocation_key(self.transit));
         let ended = SystemResult::RelocationEnded { transit };
         let Some(record) = draft.get::<RelocationEntity>(&key)? else { return Ok(ended) };
-        draft.check_no_hand_over(transit)?;
+        draft.check_no_vault_move(transit)?;
         let is_empty = record.vaults_of(transit, draft)?.is_empty();
         draft.delete(key.clone());
         if is_empty {

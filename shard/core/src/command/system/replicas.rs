@@ -70,7 +70,7 @@ impl MetadataCommand for ChangeReplicas {
         let shard = self.shard;
         let mut entity = draft.shard(shard)?;
         check_epoch(&entity, self.epoch)?;
-        draft.check_no_hand_over(shard)?;
+        draft.check_no_vault_move(shard)?;
         self.remove_from(&mut entity)?;
         let mut added = Vec::with_capacity(self.add.len());
         for &node in &self.add {
@@ -319,7 +319,7 @@ impl MetadataCommand for ReplaceReplica {
             && draft.expect::<NodeEntity>(&node_key(leaving.node))?.state == NodeState::Removed;
         let is_changing = entity.is_changing() && !is_lost;
         reject_if(is_changing, SystemRejection::ShardChanging { shard })?;
-        draft.check_no_hand_over(shard)?;
+        draft.check_no_vault_move(shard)?;
         let has_room = is_lost || entity.replicas.len() < REPLICAS_MAX;
         check_node(&entity, node, has_room, draft)?;
         if is_lost {

@@ -105,15 +105,15 @@ pub enum SystemResult {
         created: bool,
     },
     /// The ownership transfer is recorded, by this command or an earlier one.
-    HandOverBegun { id: u64 },
+    VaultMoveBegun { id: u64 },
     /// The ownership transfer is decided, by this command or an earlier one.
-    HandOverDecided {
+    VaultMoveDecided {
         id: u64,
         /// The shard that now owns the vaults.
         owner: ShardId,
     },
     /// The record of the ownership transfer is removed, by this command or an earlier one.
-    HandOverEnded { id: u64 },
+    VaultMoveEnded { id: u64 },
     /// The scan has found no vault of the shard so far. Repeat the command to continue it.
     ShardClosing { shard: ShardId },
     /// The relocation is recorded, by this command or an earlier one.
@@ -245,10 +245,10 @@ pub enum SystemRejection {
     VaultMoving { vault: VaultRef },
     /// There is no such ownership transfer, or it has different vaults.
     #[error("no matching ownership transfer with ID {id}")]
-    NoHandOver { id: u64 },
+    NoVaultMove { id: u64 },
     /// The vaults of the transfer may have no owner yet.
     #[error("ownership transfer {id} is not decided yet")]
-    HandOverUndecided { id: u64 },
+    VaultMoveUndecided { id: u64 },
     #[error("shard {shard} still has vault {vault}")]
     ShardNotEmpty { shard: ShardId, vault: VaultRef },
     #[error("shard {shard} is the last data shard")]

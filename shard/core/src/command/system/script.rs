@@ -21,7 +21,7 @@ use ledger_types::{
 use super::entity::{
     DecommissionEntity, DeletionEntity, PendingEntity, SettingEntity, ShardVaultsEntity,
 };
-use super::hand_over::{HandOverDecision, HandOverEntity};
+use super::hand_over::{VaultMoveDecision, VaultMoveEntity};
 use super::relocation::RelocationEntity;
 use super::*;
 use crate::command::adopt_vault::ReleasedTip;
@@ -203,7 +203,7 @@ impl Script {
             }),
             "setting" => show(value, |e: SettingEntity| e.value.to_string()),
             "shard-vaults" => show(value, |e: ShardVaultsEntity| format!("{} vaults", e.vaults)),
-            "handover" => show(value, |e: HandOverEntity| show_hand_over(&e)),
+            "handover" => show(value, |e: VaultMoveEntity| show_vault_move(&e)),
             "relocation" => show(value, |e: RelocationEntity| {
                 let vaults = e.vaults.iter().map(|vault| format!(" {vault}")).collect::<String>();
                 format!("{} by {} to {}:{vaults}", e.source, e.transit, e.target)
@@ -243,7 +243,7 @@ pub(crate) fn parse_command(step: &str) -> SystemCommand {
     let step = Step::new(step);
     let (option, number) = (|name| step.option(name), |name| step.number(name));
     match step.words[..] {
-        ["found", ..] => SystemCommand::BootstrapCluster(founded_by(&step.words[1..])),
+        ["found", ..] => SystemCommand::BootstrapCluster(bootstrapped_by(&step.words[1..])),
         ["register", name] => {
             let store = option("store").expect("every node has a store");
             let mut node = node(name, store, option("key").unwrap_or(store));
@@ -287,7 +287,7 @@ pub(crate) fn parse_command(step: &str) -> SystemCommand {
             vault: vault_named(vault),
             owner_epoch: OwnerEpoch(number("epoch").expect("an epoch")),
         }),
-        _ => parse_members(&step).unwrap_or_else(|| parse_hand_over(&step)),
+        _ => parse_members(&step).unwrap_or_else(|| parse_vault_move(&step)),
     }
 }
 
@@ -353,18 +353,20 @@ fn parse_members(step: &Step<'_>) -> Option<SystemCommand> {
 }
 
 /// Commands that move vaults between shards.
-fn parse_hand_over(step: &Step<'_>) -> SystemCommand {
+fn parse_vault_move(step: &Step<'_>) -> SystemCommand {
     let (option, number) = (|name| step.option(name), |name| step.number(name));
     match step.words[..] {
         ["sibling", shard] => {
             SystemCommand::CreateSibling(CreateSibling { shard: ShardId(parse(shard)) })
         }
-        ["begin", source, target, ref vaults @ ..] => SystemCommand::BeginHandOver(BeginHandOver {
-            source: ShardId(parse(source)),
-            target: ShardId(parse(target)),
-            vaults: vaults.iter().map(|vault| vault_named(vault)).collect(),
-        }),
-        ["decide", source] => SystemCommand::DecideHandOver(DecideHandOver {
+        ["begin", source, target, ref vaults @ ..] => {
+            SystemCommand::BeginVaultMove(BeginVaultMove {
+                source: ShardId(parse(source)),
+                target: ShardId(parse(target)),
+                vaults: vaults.iter().map(|vault| vault_named(vault)).collect(),
+            })
+        }
+        ["decide", source] => SystemCommand::DecideVaultMove(DecideVaultMove {
             source: ShardId(parse(source)),
             id: number("id").expect("a hand-over"),
             released: option("heights").map(|heights| {
@@ -372,7 +374,7 @@ fn parse_hand_over(step: &Step<'_>) -> SystemCommand {
                 heights.split(',').map(tip).collect()
             }),
         }),
-        ["end", source] => SystemCommand::EndHandOver(EndHandOver {
+        ["end", source] => SystemCommand::EndVaultMove(EndVaultMove {
             source: ShardId(parse(source)),
             id: number("id").expect("a hand-over"),
         }),
@@ -455,12 +457,12 @@ fn show_replica(replica: &ShardReplica) -> String {
     }
 }
 
-fn show_hand_over(record: &HandOverEntity) -> String {
-    let HandOverEntity { id, source, target, vaults, decision } = record;
+fn show_vault_move(record: &VaultMoveEntity) -> String {
+    let VaultMoveEntity { id, source, target, vaults, decision } = record;
     let vaults = vaults.iter().map(|one| format!(" {}@{}", one.vault, one.owner_epoch));
     let vaults = vaults.collect::<String>();
     let decision = match decision {
-        HandOverDecision::Target(tips) => {
+        VaultMoveDecision::Target(tips) => {
             let heights = tips.iter().map(|tip| format!(" {}", tip.height));
             format!("Target{}", heights.collect::<String>())
         }
@@ -486,7 +488,7 @@ fn node(name: &str, store: &str, key: &str) -> RegisterNode {
 }
 
 /// A cluster bootstrapped by nodes with these names.
-pub(super) fn founded_by(names: &[&str]) -> BootstrapCluster {
+pub(super) fn bootstrapped_by(names: &[&str]) -> BootstrapCluster {
     BootstrapCluster {
         cluster: ClusterId([0xc1; 16]),
         founded_at_ns: TIME_NS,
@@ -548,11 +550,11 @@ fn answer(result: &SystemResult, unchanged: bool) -> String {
             assert!(unchanged, "a rejected command must not change anything");
             format!("refused: {refusal}")
         }
-        _ => member_answer(result, suffix),
+        _ => member_response(result, suffix),
     }
 }
 
-fn member_answer(result: &SystemResult, suffix: &str) -> String {
+fn member_response(result: &SystemResult, suffix: &str) -> String {
     match result {
         SystemResult::ReplacementBegun { shard, replica_id, epoch } => {
             format!("shard {shard} epoch {epoch} takes in {replica_id}")
@@ -575,12 +577,12 @@ fn member_answer(result: &SystemResult, suffix: &str) -> String {
         SystemResult::FeatureLevelRaised { level } => format!("level {level}{suffix}"),
         SystemResult::SiblingReady { shard, created: true } => format!("shard {shard} created"),
         SystemResult::SiblingReady { shard, .. } => format!("shard {shard}{suffix}"),
-        SystemResult::HandOverBegun { id } => format!("hand-over {id}{suffix}"),
-        SystemResult::HandOverDecided { owner, .. } if *owner == ShardId(1) => {
+        SystemResult::VaultMoveBegun { id } => format!("hand-over {id}{suffix}"),
+        SystemResult::VaultMoveDecided { owner, .. } if *owner == ShardId(1) => {
             format!("stays on {owner}{suffix}")
         }
-        SystemResult::HandOverDecided { owner, .. } => format!("goes to {owner}{suffix}"),
-        SystemResult::HandOverEnded { id } => format!("hand-over {id} ended{suffix}"),
+        SystemResult::VaultMoveDecided { owner, .. } => format!("goes to {owner}{suffix}"),
+        SystemResult::VaultMoveEnded { id } => format!("hand-over {id} ended{suffix}"),
         SystemResult::ShardClosing { shard } => format!("shard {shard} is being closed"),
         SystemResult::RelocationBegun { transit } => {
             format!("relocation by shard {transit}{suffix}")

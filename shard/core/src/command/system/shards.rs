@@ -232,7 +232,7 @@ impl MetadataCommand for CloseShard {
             return Ok(SystemResult::ShardClosed { shard });
         };
         reject_if(entity.is_changing(), SystemRejection::ShardChanging { shard })?;
-        draft.check_no_hand_over(shard)?;
+        draft.check_no_vault_move(shard)?;
         let relocations = draft.relocations()?;
         let awaits_vaults =
             relocations.iter().any(|one| [one.transit, one.target].contains(&shard));

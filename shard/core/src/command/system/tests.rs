@@ -50,8 +50,8 @@ const STEPS: &str = "found a b c
 
 fn every_command() -> Vec<SystemCommand> {
     let tip = ReleasedTip { height: 3, block_hash: Digest([0xee; 32]) };
-    let decide = DecideHandOver { source: ShardId(2), id: 5, released: Some(vec![tip]) };
-    STEPS.lines().map(parse_command).chain([SystemCommand::DecideHandOver(decide)]).collect()
+    let decide = DecideVaultMove { source: ShardId(2), id: 5, released: Some(vec![tip]) };
+    STEPS.lines().map(parse_command).chain([SystemCommand::DecideVaultMove(decide)]).collect()
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -21,7 +21,7 @@ struct TestNode {
     now_ms: u64,
     lease: Option<Lease>,
     sent: Vec<Message>,
-    answered_reads: usize,
+    completed_reads: usize,
     is_apply_stalled: bool,
 }
 
@@ -39,7 +39,7 @@ impl TestNode {
             now_ms: 1_000,
             lease: None,
             sent: Vec::new(),
-            answered_reads: 0,
+            completed_reads: 0,
             is_apply_stalled: false,
         };
         node.step(Input::Tick);
@@ -87,7 +87,7 @@ impl TestNode {
             let now = Now { monotonic_ms: self.now_ms, ..Now::default() };
             self.core.step(&mut inputs, now, &mut effects);
             self.lease = effects.leases.last().map_or(self.lease, |(_, lease)| *lease);
-            self.answered_reads += effects.reads.len();
+            self.completed_reads += effects.reads.len();
             let payloads = effects.messages.iter().map(|one| one.message.payload.as_slice());
             self.sent.extend(payloads.map(|payload| Message::decode(payload).unwrap()));
             let readys = effects.persist.iter().map(|one| one.ready);
@@ -127,9 +127,9 @@ impl TestNode {
     }
 
     fn confirm_round(&mut self, context: Vec<u8>) {
-        let before = self.answered_reads;
+        let before = self.completed_reads;
         self.receive(MessageType::MsgHeartbeatResponse, |message| message.context = context);
-        assert!(self.is_apply_stalled || self.answered_reads > before, "ReadIndex still works");
+        assert!(self.is_apply_stalled || self.completed_reads > before, "ReadIndex still works");
     }
 
     fn run_round(&mut self) {
@@ -187,11 +187,11 @@ fn lease_read_waits_for_apply_without_a_round() {
     node.step(Input::Propose { shard: SHARD, token: Token(1), command, deadline_ms: u64::MAX });
     node.acknowledge_log();
     assert_eq!(node.lease.map(|lease| (lease.commit, lease.applied)), Some((7, 6)));
-    (node.sent, node.answered_reads) = (Vec::new(), 0);
+    (node.sent, node.completed_reads) = (Vec::new(), 0);
     node.step(Input::AwaitApplied { shard: SHARD, token: Token(2), index: 7 });
-    assert_eq!(node.answered_reads, 0);
+    assert_eq!(node.completed_reads, 0);
     node.step(Input::Applied { shard: SHARD, index: 7 });
-    assert_eq!((node.answered_reads, node.sent.len()), (1, 0));
+    assert_eq!((node.completed_reads, node.sent.len()), (1, 0));
 }
 
 #[test]

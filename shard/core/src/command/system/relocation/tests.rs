@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use ledger_types::{Digest, NodeId};
 
-use super::super::hand_over::HandOverDecision;
+use super::super::hand_over::VaultMoveDecision;
 use super::super::script::Script;
 use super::super::shards::VAULTS_PER_STEP;
 use super::super::{
-    ChangeReplicas, DecideHandOver, EndHandOver, EndRelocation, FinishChange, SystemCommand,
+    ChangeReplicas, DecideVaultMove, EndRelocation, EndVaultMove, FinishChange, SystemCommand,
 };
 use super::*;
 use crate::command::adopt_vault::ReleasedTip;
@@ -49,11 +49,11 @@ fn next_command(script: &Script) -> Option<SystemCommand> {
     if let Some(record) = draft.hand_overs().expect("hand-overs are well formed").pop() {
         let (source, id) = (record.source, record.id);
         return Some(match record.decision {
-            HandOverDecision::Open => {
+            VaultMoveDecision::Open => {
                 let released = Some(vec![TIP; record.vaults.len()]);
-                SystemCommand::DecideHandOver(DecideHandOver { source, id, released })
+                SystemCommand::DecideVaultMove(DecideVaultMove { source, id, released })
             }
-            _ => SystemCommand::EndHandOver(EndHandOver { source, id }),
+            _ => SystemCommand::EndVaultMove(EndVaultMove { source, id }),
         });
     }
     let shards = shards(script);
@@ -63,7 +63,7 @@ fn next_command(script: &Script) -> Option<SystemCommand> {
     }
     let relocation = relocations(script).pop()?;
     Some(match relocation.next_step(script).expect("its entities exist") {
-        RelocationStep::HandOver(begin) => SystemCommand::BeginHandOver(begin),
+        RelocationStep::HandOver(begin) => SystemCommand::BeginVaultMove(begin),
         RelocationStep::Placement => {
             let neighbor = relocation.neighbor(script).expect("its entities exist");
             let find = |id| shards.iter().find(|shard| shard.id == id).expect("it exists");
@@ -80,7 +80,7 @@ fn faults(script: &Script) -> Vec<SystemCommand> {
     let mut faults = Vec::new();
     for record in Draft::new(script, 0).hand_overs().expect("hand-overs are well formed") {
         let (source, id) = (record.source, record.id);
-        faults.push(SystemCommand::DecideHandOver(DecideHandOver { source, id, released: None }));
+        faults.push(SystemCommand::DecideVaultMove(DecideVaultMove { source, id, released: None }));
     }
     // A node of the source or of the target is lost, and the planner replaces its replica.
     for shard in shards(script).iter().filter(|shard| [ShardId(1), ShardId(2)].contains(&shard.id))
