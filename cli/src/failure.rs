@@ -45,7 +45,7 @@ impl Failure {
     }
 
     pub(crate) fn refused(message: impl fmt::Display) -> Failure {
-        Failure { message: format!("VERIFICATION REFUSED: {message}"), exit_code: REFUSED }
+        Failure { message: format!("VERIFICATION FAILED: {message}"), exit_code: REFUSED }
     }
 
     /// The audit could not run. This says nothing about the vault's integrity.

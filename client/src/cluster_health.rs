@@ -186,7 +186,7 @@ impl ClusterHealth {
         match (self.severity(), has_spare && !is_waiting) {
             (Severity::Fine, true) => "One node may be stopped.",
             (Severity::Fine, false) => {
-                "There is no spare replica: a stopped node stops its shards."
+                "No fault tolerance: stopping a node makes its shards unavailable."
             }
             (Severity::Degraded, true) => "One more node may be stopped.",
             _ => "Do not stop a node.",
@@ -374,7 +374,7 @@ mod tests {
         assert_eq!(headline(3, &[], three), (0, fine.to_owned()));
         let one_down = "DEGRADED: node 1 is unreachable. Do not stop a node.";
         assert_eq!(headline(3, &[2], three), (10, one_down.to_owned()));
-        let alone = "There is no spare replica: a stopped node stops its shards.";
+        let alone = "No fault tolerance: stopping a node makes its shards unavailable.";
         let (code, said) = headline(1, &[], &[&[1], &[1]]);
         assert!(code == 0 && said.ends_with(alone), "{said}");
         // Shard 1 has lost its majority; `_system` and shard 2 have theirs.

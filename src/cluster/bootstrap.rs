@@ -173,7 +173,7 @@ async fn take_step(
         }
         Step::Complete => {
             let promise = held_promise(view);
-            tracing::info!(cluster = %promise.cluster(), "promised cluster was bootstrapped; adopting its genesis");
+            tracing::info!(cluster = %promise.cluster(), "joining the cluster that a peer bootstrapped");
             return Ok(state.adopt(promise)?.is_ok());
         }
         Step::Release => {
@@ -190,7 +190,7 @@ async fn take_step(
         Step::Drive => return drive(state, held_promise(view), reported).await,
         Step::Propose(founders) => {
             let promise = make_genesis(founders, settings.domain.as_deref())?;
-            tracing::info!(cluster = %promise.cluster(), "proposing genesis to the initial members");
+            tracing::info!(cluster = %promise.cluster(), "proposing initial cluster configuration");
             return superseded(state.propose(&promise));
         }
         Step::Wait(waiting) => reported.report(&waiting, &polled.unanswered),
@@ -259,7 +259,7 @@ async fn drive(
         );
         return Ok(true);
     }
-    tracing::info!(cluster = %promise.cluster(), "bootstrapped cluster; all initial members promised the genesis");
+    tracing::info!(cluster = %promise.cluster(), "bootstrapped cluster; all initial members accepted its configuration");
     let mut reporting = JoinSet::new();
     for founder in others {
         let (state, promise) = (state.clone(), promise.clone());
@@ -384,7 +384,7 @@ impl WaitLog {
                 format!("waiting for more initial members; found {present}, including this node")
             }
             WaitReason::OtherNodes { unanswered } => {
-                format!("waiting for {unanswered} unresponsive peers that may be initial members")
+                format!("discovering initial members; {unanswered} known peers have not responded")
             }
             WaitReason::Proposer { name } => {
                 format!("waiting for node {name} to bootstrap the cluster")

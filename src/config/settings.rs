@@ -365,7 +365,7 @@ settings! {
     stop_wait: Duration {
         env: "LEDGER_SHUTDOWN_DRAIN_TIMEOUT", flag: "shutdown-drain-timeout",
         default: Literal("off"),
-        doc: "Maximum time that a stopping node keeps running until no shard needs it; with `off` it does not wait",
+        doc: "Maximum time that a stopping node waits until every shard keeps its quorum without it; with `off` it does not wait",
         parse: |text, _| word_as_zero(text, "off", |text| duration(text, SECOND, DAY)),
     }
     history_blocks: Option<u64> {

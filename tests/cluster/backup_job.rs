@@ -150,7 +150,7 @@ pub(super) fn nightly_job_sets_corrupt_snapshot_aside(tool: &Tool) {
     let mut command = job.command(&tool.endpoints, &programs);
     let output = command.env("REAL_TOOL", tool_program()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("VERIFICATION REFUSED"), "{said}");
+    assert!(!output.status.success() && said.contains("VERIFICATION FAILED"), "{said}");
     let files = job.files();
     let made: Vec<&String> = files.difference(&old).collect();
     assert!(made.len() == 1 && made[0].ends_with(".tar.gz.bad"), "{made:?}");

@@ -255,7 +255,7 @@ fn proofs_are_checked_offline(tool: &Tool) {
         damaged[place] ^= 1;
         std::fs::write(tool.folder.join("damaged.proof"), damaged).unwrap();
         let said = offline.fails("--trust cluster.trust verify damaged.proof", 2);
-        assert!(said.contains("VERIFICATION REFUSED"), "byte {place}: {said}");
+        assert!(said.contains("VERIFICATION FAILED"), "byte {place}: {said}");
     }
     offline.fails("--trust cluster.trust verify no-such.proof", 1);
     offline.fails("--deadline 1s get -n 1 -v 1 --key colour", 1);

@@ -240,7 +240,7 @@ async fn operator_commands_diagnose_outages() {
     let lag = operator.says("ledger-admin lag-report", 10);
     assert!(lag.lines().any(|line| line.trim_end().ends_with("unreachable")), "{lag}");
     let vault = operator.says("ledger-admin vault-status --namespace acme --vault 1", 10);
-    assert!(vault.contains("nodes 0 and 1 agree and serve"), "{vault}");
+    assert!(vault.contains("nodes 0 and 1 are consistent and serving"), "{vault}");
     assert!(write_debug_bundle(&operator, "2 of 3 nodes").contains("unreachable.txt"));
 
     cluster.servers[1].kill();

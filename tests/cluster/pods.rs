@@ -106,7 +106,7 @@ fn commands_of_the_guide_work(pods: &[Pod]) {
     pods[0].exec("ledger-cli put -n acme -v 1 --key colour --value blue");
     pods[0].exec("ledger-cli get -n acme -v 1 --key colour --trust-on-first-use");
     let vault = pods[1].exec("ledger-admin vault-status --namespace acme --vault 1");
-    assert!(vault.contains("nodes 0, 1 and 2 agree and serve"), "{vault}");
+    assert!(vault.contains("nodes 0, 1 and 2 are consistent and serving"), "{vault}");
     let moved = pods[0].exec("ledger-admin stepdown --node 1");
     assert!(moved.starts_with("moved ") || moved.starts_with("node 1 leads"), "{moved}");
 }

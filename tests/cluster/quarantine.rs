@@ -86,8 +86,11 @@ async fn diverged_replica_is_quarantined() {
     operator.eventually_says("ledger-admin cluster-status", 10, &quarantined).await;
     let said = operator.says(&line, 10);
     assert!(said.contains(&format!("DIVERGED on node {victim} since block ")), "{said}");
-    let healthy =
-        format!("; nodes {} and {} agree and serve", rest[0].min(rest[1]), rest[0].max(rest[1]));
+    let healthy = format!(
+        "; nodes {} and {} are consistent and serving",
+        rest[0].min(rest[1]),
+        rest[0].max(rest[1])
+    );
     assert!(said.contains(&healthy), "{said}");
 
     until("another node leads", || cluster.leader(1), |leader| *leader != victim).await;

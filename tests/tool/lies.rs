@@ -267,7 +267,7 @@ fn assert_rejected(scene: &Scene, name: &str, line: &str, words: &str) -> ToolOu
     let before = scene.remembered();
     let said = scene.run(line);
     assert_eq!(said.exit_code, REFUSED, "{name}: {line}: {said:?}");
-    let begin = "ledger-cli: VERIFICATION REFUSED: ";
+    let begin = "ledger-cli: VERIFICATION FAILED: ";
     assert!(said.complaint.starts_with(begin), "{name}: {line}: {}", said.complaint);
     assert!(said.complaint.contains(words), "{name}: {line}: not `{words}`: {}", said.complaint);
     assert_eq!(said.answer, "", "{name}: {line}");

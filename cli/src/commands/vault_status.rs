@@ -158,7 +158,7 @@ fn assess(
     let agree = match serving[..] {
         [] => "no node serves it".to_owned(),
         [node] => format!("node {node} serves"),
-        _ => format!("nodes {} agree and serve", joined(&serving, "and")),
+        _ => format!("nodes {} are consistent and serving", joined(&serving, "and")),
     };
     let diverged = replicas.iter().filter_map(|(node, one)| match one {
         VaultState::Diverged { block, .. } => Some(format!("node {node} since block {block}")),
@@ -239,11 +239,11 @@ mod tests {
         let diverged = VaultState::Diverged { block: 7, height: 9, root: "cc".to_owned() };
         let lost = VaultState::Unknown { error: "unreachable 35 s".to_owned() };
         let third = |replica: &VaultState| [a.clone(), b.clone(), ("2", replica.clone())];
-        let fine = "OK, nodes 0, 1 and 2 agree and serve";
+        let fine = "OK, nodes 0, 1 and 2 are consistent and serving";
         assert_eq!(assessed(true, &third(&serves(9, "aa"))), (0, fine.to_owned()));
-        let bad = "DIVERGED on node 2 since block 7; nodes 0 and 1 agree and serve";
+        let bad = "DIVERGED on node 2 since block 7; nodes 0 and 1 are consistent and serving";
         assert_eq!(assessed(true, &third(&diverged)), (10, bad.to_owned()));
-        let down = "DEGRADED: unavailable on 2; nodes 0 and 1 agree and serve";
+        let down = "DEGRADED: unavailable on 2; nodes 0 and 1 are consistent and serving";
         assert_eq!(assessed(true, &third(&lost)), (10, down.to_owned()));
         let differs = "DIFFERS between nodes 0 and 2 at the same block";
         assert_eq!(assessed(true, &third(&serves(9, "ff"))), (10, differs.to_owned()));
