@@ -10,7 +10,7 @@ use ledger_router::placement::voters_of;
 use ledger_router::{Reach, RouteError, RouteRequest, Target};
 use ledger_shard::{Refusal, Role};
 use ledger_types::limits::{ANSWER_BYTES_DEFAULT, PAGE_BYTES_MAX};
-use ledger_types::{OwnerEpoch, ShardId};
+use ledger_types::{NodeId, OwnerEpoch, ShardId};
 use prost::Message;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::client::Grpc;
@@ -31,6 +31,10 @@ use crate::transport::forwarding_proof::FORWARDED_BY;
 
 /// Maximum size of another node's response, in bytes: a page with its framing, keys and tokens.
 const FORWARDED_RESPONSE_BYTES_MAX: usize = 4 * PAGE_BYTES_MAX;
+/// Interval between checks whether the shard of a forwarded request has failed over.
+const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time without a message after which a former leader is not expected to respond.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(1);
 /// Hop-by-hop headers, which apply to one connection or its encoding.
 const HOP_BY_HOP_HEADERS: [&str; 12] = [
     "accept-encoding",
@@ -116,9 +120,28 @@ impl Call {
         remaining: Duration,
         response: impl Future<Output = Result<Response<A>, Status>>,
     ) -> Result<Response<A>, Failure> {
-        match tokio::time::timeout(remaining, response).await {
-            Ok(response) => response.map_err(|status| self.remote_failure(shard, leader, status)),
-            Err(_) => Err(Failure::OutcomeUnknown),
+        let given_up = tokio::time::timeout(remaining, self.until_failed_over(shard, leader.node));
+        let response = tokio::select! {
+            biased;
+            response = response => response,
+            _ = given_up => return Err(Failure::OutcomeUnknown),
+        };
+        response.map_err(|status| self.remote_failure(shard, leader, status))
+    }
+
+    /// Waits until `node` is unresponsive and another node leads the shard. A paused or partitioned node keeps its
+    /// connections open, so a request to it would otherwise wait for its deadline. A leader that only transferred its
+    /// leadership still responds, and is waited for.
+    async fn until_failed_over(&self, shard: ShardId, node: NodeId) {
+        let context = &self.context;
+        loop {
+            tokio::time::sleep(FAILOVER_POLL_INTERVAL).await;
+            let is_replaced = context.live_leader(shard).is_some_and(|leader| leader != node);
+            let silence =
+                context.directory.copy.node(node).map(|it| context.peers.silent_for(it.store_id));
+            if is_replaced && silence.is_some_and(|silence| silence >= UNRESPONSIVE_AFTER) {
+                return;
+            }
         }
     }
 

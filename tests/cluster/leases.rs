@@ -20,11 +20,12 @@ async fn paused_leaseholder_serves_no_stale_read() {
     .await;
 
     cluster.signal(&[holder], Signal::STOP);
-    // A write that is forwarded to the paused node would wait for its deadline.
+    // The follower first forwards to the paused node, and must give up on it once the shard has failed over. Otherwise
+    // the write waits for its deadline.
     let other = cluster.node((holder + 1) % 3);
-    let write = async || {
-        let put = other.put(vault, "key", b"revoked");
-        tokio::time::timeout(Duration::from_millis(500), put).await.map_err(drop)?.map_err(drop)
+    let write = async || match other.put(vault, "key", b"revoked").await {
+        Err(status) if why(&status).1 == "OUTCOME_UNKNOWN" => panic!("{status:?}"),
+        result => result,
     };
     eventually("another leader commits a write", write).await;
     cluster.signal(&[holder], Signal::CONT);
