@@ -360,7 +360,7 @@ settings! {
         default: Literal("off"),
         doc: "Writes per second at which a hot shard is split automatically, or `off`. Use the same value on all \
          nodes",
-        parse: |text, _| or_word(text, "off", |text| number(text, 1, 1 << 32)),
+        parse: |text, _| or_default(text, None, |text| or_word(text, "off", |text| number(text, 1, 1 << 32))),
     }
     stop_wait: Duration {
         env: "LEDGER_SHUTDOWN_DRAIN_TIMEOUT", flag: "shutdown-drain-timeout",
@@ -373,7 +373,7 @@ settings! {
         default: Literal("unlimited"),
         doc: "Number of recent blocks per vault whose historical state stays readable, or `unlimited`. A limit saves \
          disk space. Use the same value on all nodes",
-        parse: |text, _| or_word(text, "unlimited", |text| number(text, 1, u64::MAX)),
+        parse: |text, _| or_default(text, None, |text| or_word(text, "unlimited", |text| number(text, 1, u64::MAX))),
     }
     log: String {
         env: "LEDGER_LOG", flag: "log",

@@ -14,10 +14,16 @@ pub(super) const DAY: Duration = Duration::from_secs(86_400);
 /// A hundred years of 365.25 days.
 pub(super) const CENTURY: Duration = Duration::from_secs(3_155_760_000);
 
+/// Maximum number of digits in a duration. A century has 13 in milliseconds.
+const DIGITS_MAX: usize = 16;
+
 /// Parses a whole number of milliseconds in `min..=max`.
 pub(super) fn duration(text: &str, min: Duration, max: Duration) -> Result<Duration, String> {
     let has_unit = text.ends_with(char::is_alphabetic);
-    match parse_duration(text).ok().filter(|value| has_unit && (min..=max).contains(value)) {
+    // `parse_duration` panics if a sum of components overflows by less than a second.
+    let is_short = text.matches(|c: char| c.is_ascii_digit()).count() <= DIGITS_MAX;
+    let parsed = (has_unit && is_short).then(|| parse_duration(text).ok()).flatten();
+    match parsed.filter(|value| (min..=max).contains(value)) {
         Some(value) if value.subsec_nanos() % 1_000_000 == 0 => Ok(value),
         Some(_) => Err("expected a whole number of milliseconds".to_owned()),
         None => {
@@ -74,7 +80,17 @@ mod tests {
         for (text, millis) in [("0s", 0), ("500ms", 500), ("30s", 30_000), ("1h 30m", 5_400_000)] {
             assert_eq!(parse(text), Ok(Duration::from_millis(millis)));
         }
-        for text in ["", "0", "30", "1m 30", "-1s", "2d", "soon", "99999999999999999999s"] {
+        for text in [
+            "",
+            "0",
+            "30",
+            "1m 30",
+            "-1s",
+            "2d",
+            "soon",
+            "99999999999999999999s",
+            "18446744073709551615s 1000ms",
+        ] {
             let expected = "expected a duration with a unit, such as `30s`, from 0s to 1day";
             assert_eq!(parse(text), Err(expected.to_owned()), "{text}");
         }

@@ -71,7 +71,10 @@ fn assert_healthy_output(operator: &Operator) {
     assert!(status.contains("One node may be stopped."), "{status}");
     assert_eq!(row(&status, "2")[1], "ready");
     let vault = operator.says("ledger-admin vault-status --namespace acme --vault 1", 0);
-    assert!(vault.starts_with("acme/1 on shard ") && vault.contains("agree and serve"), "{vault}");
+    assert!(
+        vault.starts_with("acme/1 on shard ") && vault.contains("are consistent and serving"),
+        "{vault}"
+    );
     let report = operator.says("ledger-admin lag-report -o json", 0);
     let report: Value = serde_json::from_str(&report).unwrap();
     assert!(report["members"].as_array().unwrap().len() >= 9 * 2, "two followers: {report:#}");
