@@ -47,7 +47,14 @@ impl SigningServices {
         let voters = voters.ok_or_else(|| {
             Failure::not_ready("the shard's voters are not in the local metadata")
         })?;
-        let own = async { self.signer.record(state).await.map_err(|error| refused(error, state)) };
+        let own = async {
+            let recorded = self.signer.record(state).await;
+            if matches!(recorded, Err(SignError::Contradiction)) {
+                // This node can never sign this log. Only another leader can record the checkpoint that quarantines it.
+                transfer_shard(&self.access.shards, shard);
+            }
+            recorded.map_err(|error| refused(error, state))
+        };
         let others = async {
             let collected = collect(self, &voters, shard, state).await;
             collected.map_err(|shortage| {
