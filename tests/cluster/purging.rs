@@ -155,7 +155,8 @@ async fn purge_removes_deleted_vault_everywhere_after_retention() {
         is_rejected(&node, gone, "VAULT_DELETED").await;
         is_rejected(&node, own(ended), "NAMESPACE_DELETED").await;
         assert_cannot_be_recreated(&node, gone, "VAULT_DELETED").await;
-        delete_vault(&node, gone).await.unwrap();
+        // The restarted shards may still be electing their leaders.
+        eventually("the deletion is idempotent", || delete_vault(&node, gone)).await;
         let all = [(1, v1::VaultStatus::Deleted), (2, v1::VaultStatus::Active)];
         assert_eq!(listed(&node, namespace, true).await, all);
         is_sound(&node, stays).await;
