@@ -4,7 +4,7 @@ use inferadb_ledger_sdk::{
     HealthStatus, LedgerClient, ListEntitiesOpts, NamespaceStatus, VaultStatus,
 };
 
-use super::fixture::{World, code_of, set};
+use super::fixture::{World, code_of, eventually, set};
 
 async fn read(
     client: &LedgerClient,
@@ -70,7 +70,12 @@ async fn vaults_are_reported(client: &LedgerClient, places: &[(i64, Option<i64>)
     listed.sort_unstable();
     assert_eq!(listed, expected);
     for (namespace, vault) in expected {
-        let reported = client.get_vault(namespace, vault).await.unwrap();
+        // `GetVault` reads the local replica, which may not have applied the write yet.
+        let reported = eventually("the vault has its write", || async {
+            let reported = client.get_vault(namespace, vault).await.unwrap();
+            if reported.height > 0 { Ok(reported) } else { Err(reported.height) }
+        })
+        .await;
         assert_eq!((reported.height, reported.status), (1, VaultStatus::Active));
         assert_eq!((reported.state_root.len(), reported.nodes.len()), (32, 3));
         assert!(reported.leader.is_some());
