@@ -267,7 +267,9 @@ impl World {
                 self.open(place, shard, true);
             }
             let Some((place, status)) = self.leader(shard) else { continue };
-            if is_over(change, &status) {
+            // A deposed leader that was paused may not know of the member that is to be removed.
+            let is_current = status.commit >= self.checker.last_committed(shard);
+            if is_current && is_over(change, &status) {
                 self.end_change(number, change);
             } else if let Some(input) = self.step_of(change, &status) {
                 self.give(place, input);
