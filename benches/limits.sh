@@ -72,7 +72,8 @@ isolation() {
     cli snapshot create -n noisy "$root/noisy.tar.gz" >/dev/null
     "$binaries/ledger-cli" --addresses "$(addresses 3)" snapshot restore "$root/noisy.tar.gz" -n noisy --as copy >/dev/null &
     pids[0]=$!
-    probe "beside a restore"
+    # A restore is faster than the import that wrote its data.
+    seconds="$((seconds / 3 + 1))" probe "beside a restore"
     kill -0 "${pids[0]}" || fail "the restore ended before the measurement"
 }
 
