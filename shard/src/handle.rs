@@ -355,7 +355,7 @@ impl ShardHandle {
         self.line(shard, |line| line.gauges.reads.fetch_add(1, Ordering::Relaxed));
     }
 
-    /// Number of reads of a shard served by this node since startup.
+    /// Number of reads that this node has served for the shard since startup.
     pub fn reads_served(&self, shard: ShardId) -> u64 {
         self.line(shard, |line| line.gauges.reads.load(Ordering::Relaxed)).unwrap_or(0)
     }

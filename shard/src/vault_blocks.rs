@@ -225,9 +225,9 @@ impl VaultBlocks<'_> {
                 if line.state == OwnedState::Active {
                     names.insert(key, Some(shard));
                 } else if !is_rebuilt || view.get(Family::Vaults, &key).is_ok() {
-                    // The vault may be waiting for its next owner, even without blocks. This shard's snapshots contain
-                    // its row until that owner has adopted it on the sending node. After that, the new owner's
-                    // snapshots do.
+                    // Even an empty vault may be released and not yet adopted by a new owner. This shard's
+                    // snapshots contain its row until that owner has adopted it on the sending node. After that, the
+                    // new owner's snapshots do.
                     names.entry(key).or_insert(Some(shard));
                 }
             }
